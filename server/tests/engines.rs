@@ -64,7 +64,7 @@ async fn members_with_different_engines_agree() {
 /// have seen later revisions than the snapshot's get an error instead of other data at
 /// the same revision.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_is_restored_on_other_engines_and_stale_watches_fail() {
+async fn a_snapshot_restores_on_other_engines_and_watches_from_pre_restore_revisions_fail() {
     let mut former = Cluster::start(1, &[]);
     let client = former.members[0].client();
     let mut saved = 0;

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_programs_file_name_selects_etcd_mode() {
+    fn etcd_mode_is_selected_by_the_programs_file_name_and_not_by_its_directory() {
         for (program, called) in [
             ("etcd", Called::Etcd),
             ("/usr/bin/etcd", Called::Etcd),

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn varves_variables_take_precedence_over_etcds() {
+    fn varve_environment_variables_take_precedence_over_etcd_ones() {
         let environment = environment(&[
             ("ETCD_NAME", "n2"),
             ("VARVE_NAME", "n1"),

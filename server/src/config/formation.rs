@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn advertised_urls_are_derived_from_the_dns_name_in_join() {
+    fn advertised_urls_are_derived_from_the_dns_name_in_the_join_flag() {
         let listens = "--name v-0 --listen-peer-urls https://0.0.0.0:1 --peer-auto-tls \
                        --listen-client-urls http://0.0.0.0:2";
         for (join_flag, host, peer) in [

@@ -69,7 +69,7 @@ fn an_empty_value_or_zero_selects_the_default() {
 }
 
 #[test]
-fn ambiguous_setting_values_are_rejected() {
+fn an_empty_boolean_a_url_list_without_urls_and_a_malformed_count_are_rejected() {
     for flag in [
         "--client-cert-auth=",
         "--listen-peer-urls=0",

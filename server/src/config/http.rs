@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn local_names_exclude_hosts_that_an_attacker_can_register() {
+    fn the_local_host_whitelist_allows_ips_and_private_names_but_no_other_public_domains() {
         let local = access(&[LOCAL]);
         for host in [
             "",

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn early_compaction_is_on_unless_the_operator_wants_to_keep_history() {
+    fn early_compaction_is_on_by_default_unless_the_retention_is_zero() {
         for (line, is_early) in [
             ("", true),
             ("--auto-compaction-retention 72", true),
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn the_segment_size_and_the_snapshot_timeout_have_bounds() {
+    fn an_out_of_range_wal_segment_size_or_slow_snapshot_timeout_is_rejected() {
         let config = run("--wal-segment-mib 1024 --slow-snapshot-timeout 24h", &[]).unwrap();
         assert_eq!(config.wal_segment_mib, 1024);
         assert_eq!(config.slow_snapshot_timeout.as_secs(), 24 * 3600);
@@ -497,13 +497,13 @@ mod tests {
 
     /// Random values are built from pieces that are meaningful to one of the parsers.
     #[test]
-    fn random_input_never_panics() {
+    fn loading_a_random_configuration_never_panics() {
         load_random_input(1_000);
     }
 
     #[test]
     #[ignore = "slow"]
-    fn much_more_random_input_never_panics() {
+    fn loading_many_more_random_configurations_never_panics() {
         load_random_input(20_000);
     }
 

@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn advertised_urls_have_the_scheme_of_a_listener() {
+    fn an_advertised_url_whose_scheme_matches_no_listen_url_causes_a_warning() {
         let line = "--auto-tls --listen-client-urls https://127.0.0.1:1 --advertise-client-urls ";
         assert_eq!(run(&format!("{line} https://a:1")), Ok(Vec::new()));
         let warnings = run(&format!("{line} http://a:1")).unwrap();

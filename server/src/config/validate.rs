@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_request_limit_never_exceeds_the_supported_size() {
+    fn max_request_bytes_above_the_supported_size_is_capped_with_a_warning() {
         let config = config("--max-request-bytes 104857600").unwrap();
         assert_eq!(config.max_request_bytes, MAX_REQUEST_BYTES);
         let text = "using --max-request-bytes 33554432 instead of 104857600: ";

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn an_abandoned_paged_read_is_forgotten() {
+    fn a_paged_read_stops_retaining_its_revision_after_the_reader_timeout() {
         let paging = Paging::default();
         let now = Instant::now();
         read(&paging, b"a", 7, true, now);

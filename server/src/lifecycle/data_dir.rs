@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn no_member_starts_during_a_restore() {
+    fn a_data_directory_with_an_unfinished_restore_cannot_be_opened() {
         let top = flat(&["member.restore/store-000002.db"]);
         let error = DataDir::open(top.path()).unwrap_err().to_string();
         assert!(error.contains("a restore is running"), "{error}");

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn different_names_of_the_same_host_compare_equal() {
+    async fn urls_compare_equal_if_their_host_names_resolve_to_the_same_address() {
         for (some, others, expected) in [
             ("http://a.invalid:1", "http://a.invalid:1", true),
             ("http://localhost:1", "http://127.0.0.1:1", true),

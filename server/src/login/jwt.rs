@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_with_another_signing_method_is_rejected() {
+    fn a_jwt_signed_with_another_method_than_the_configured_one_is_rejected() {
         let verifier = jwt("ES256", None, Some("p256.pub"));
         assert!(verifier.issue("joe", 7, 100).is_err());
         let token = jwt("HS256", Some("secret"), None).issue("joe", 7, 100);

@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_is_wrong_with_a_key() {
+    fn errors_say_what_is_wrong_with_a_jwt_key() {
         for (method, private, public, text) in [
             (
                 "RS256",

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_use_at_one_member_extends_a_token_at_all_members_by_one_ttl() {
+    fn using_a_token_at_one_member_extends_it_by_one_ttl_at_all_members() {
         let [first, second, third] = [uses(), uses(), uses()];
         assert!(first.note(b"a", 0, at(0)));
         assert!(first.note(b"a", 8, at(8)));
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn token_uses_survive_a_restart_without_being_extended() {
+    fn a_token_keeps_its_expiry_time_across_a_restart() {
         let before = uses();
         assert!(before.note(b"a", 0, at(0)) && before.note(b"a", 8, at(8)));
         let text = before.save(at(10), at(10));

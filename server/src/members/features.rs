@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_feature_responses_of_all_releases_are_parsed() {
+    fn a_peers_list_of_supported_features_is_parsed_in_the_format_of_every_release() {
         let wishes = Wishes {
             quota_bytes: 7,
             early_compaction: true,

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_oldest_unidentified_connection_is_evicted() {
+    async fn at_the_connection_limit_the_oldest_connection_without_an_rpc_is_evicted() {
         let admission = Admission::new("tests", 3);
         let (ended, mut ends) = mpsc::unbounded_channel();
         let connect = |name: &'static str, is_identified: bool| {

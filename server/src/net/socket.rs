@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_ipv4_wildcard_accepts_both_families_and_reports_unmapped_addresses() {
+    async fn an_ipv4_wildcard_listener_also_accepts_ipv6_and_reports_ipv4_clients_as_ipv4() {
         let bound = BoundSocket::tcp((Ipv4Addr::UNSPECIFIED, 0).into(), false).unwrap();
         let port = bound.name().parse::<SocketAddr>().unwrap().port();
         let arrivals = bound.incoming().unwrap();

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn compressed_and_other_frames_arrive_in_order() {
+    async fn compressed_and_uncompressed_peer_frames_arrive_intact_and_in_order() {
         let bodies = [
             vec![1; 5000],
             vec![2; 10],

@@ -489,7 +489,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_short_frame_keeps_no_more_memory_than_its_length() {
+    async fn a_short_received_frame_is_copied_so_that_it_does_not_pin_the_read_buffer() {
         for length in [100, READ_BYTES + 1, COPIED_FRAME_BYTES - 1] {
             let body = vec![7; length];
             let mut input = Vec::new();

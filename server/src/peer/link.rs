@@ -313,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_hold_all_messages_in_order() {
+    fn peer_messages_that_span_several_frames_are_all_decoded_in_order() {
         let messages: Vec<_> = (0..40_u8).map(|i| Bytes::from(vec![i; 100_000])).collect();
         let mut bytes = Vec::new();
         let mut left = messages.iter();
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_drops_messages() {
+    fn a_full_send_queue_to_a_peer_drops_messages_and_counts_them_as_failures() {
         let link = PeerLink {
             queue: Mutex::default(),
             wake: Notify::new(),

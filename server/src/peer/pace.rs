@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_senders_share_one_rate_limit() {
+    fn all_outgoing_snapshots_share_one_rate_limit() {
         assert_eq!(SendPace::new(0).take(1 << 30), None);
         let pace = SendPace::new(1000);
         let start = Instant::now();

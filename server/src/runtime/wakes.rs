@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn wakeups_are_deferred_until_their_batch_finishes_or_panics() {
+    async fn task_wakeups_are_deferred_until_their_batch_of_replies_is_complete_or_panics() {
         let (sender, mut woken) = mpsc::unbounded_channel();
         let wake = |number| {
             let sender = sender.clone();

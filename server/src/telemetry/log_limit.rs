@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn at_most_one_message_is_logged_per_interval() {
+    fn a_rate_limited_message_is_logged_at_most_once_per_interval() {
         let limit = LogLimit::new(Duration::from_secs(3600));
         assert_eq!(limit.pass(), Some(0));
         assert_eq!(limit.pass(), None);

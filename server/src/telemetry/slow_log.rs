@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn only_slow_requests_are_logged_at_a_limited_rate() {
+    fn the_slow_request_log_skips_fast_requests_and_is_rate_limited() {
         let log = SlowLog::new(Duration::from_millis(300));
         assert!(!log.covers(Duration::from_millis(299)));
         assert!(log.covers(Duration::from_millis(300)));

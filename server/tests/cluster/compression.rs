@@ -71,7 +71,7 @@ fn snapshot_of(cluster: &Cluster, name: &str) -> (u8, f64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn similar_values_are_compressed_everywhere_and_survive_a_crash() {
+async fn similar_values_are_compressed_in_store_wal_snapshot_and_transit_and_survive_a_crash() {
     let mut cluster = Cluster::start(3, &[]);
     assert!(cost_of_links(&cluster, 1).await < 0.5);
     let saved = |member: &Member| member.metric("varve_peer_saved_bytes_total");

@@ -58,7 +58,7 @@ async fn refusal(member: &Member) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_modified_store_is_detected_and_its_member_is_named() {
+async fn a_tampered_store_raises_a_corrupt_alarm_that_names_its_member() {
     let mut cluster = Cluster::start(3, &["--auto-heal=false"]);
     for number in 0..100 {
         let key = format!("k{number}");
@@ -161,7 +161,7 @@ async fn a_member_whose_store_diverges_heals() {
 /// The test alters the store but keeps its page checksums valid, so only the running hash detects
 /// the change.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_with_a_wrong_hash_is_not_served() {
+async fn the_initial_corruption_check_stops_a_node_whose_store_has_a_wrong_state_hash() {
     let mut cluster = Cluster::start(
         1,
         &["--experimental-initial-corrupt-check", "--auto-heal=false"],
@@ -216,7 +216,7 @@ async fn no_member_is_named_as_corrupt_if_no_majority_has_the_same_hash() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn members_that_agree_raise_no_alarm() {
+async fn members_with_equal_states_raise_no_corrupt_alarm_under_load_and_kills() {
     let mut cluster = Cluster::start(3, &["--corrupt-check-time", "20ms"]);
     for round in 0..3 {
         let load = common::load::Load::start(&cluster, 8);

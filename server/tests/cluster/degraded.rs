@@ -21,7 +21,7 @@ fn is_silent(stream: &mut TcpStream) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_isolated_member_delays_its_error_unless_the_request_requires_a_leader() {
+async fn an_isolated_member_fails_requests_at_their_timeout_or_at_once_with_the_hasleader_header() {
     let network = Network::start(&[]).await;
     let [lone, _] = network.followers;
     let port = network.member(lone).client_port;
@@ -60,7 +60,7 @@ async fn an_isolated_member_delays_its_error_unless_the_request_requires_a_leade
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopping_member_sends_no_error_reply_to_v2_requests() {
+async fn a_stopping_member_answers_v2_requests_or_closes_the_connection_but_sends_no_error() {
     let mut cluster = Cluster::start(3, &[]);
     let member = &mut cluster.members[0];
     let port = member.client_port;
@@ -79,7 +79,7 @@ async fn a_stopping_member_sends_no_error_reply_to_v2_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopping_member_sends_no_needless_progress_notification_to_a_json_watch() {
+async fn a_stopping_member_sends_no_progress_notification_if_a_watch_can_resume_without_one() {
     let mut cluster = Cluster::start(1, &[]);
     let member = &mut cluster.members[0];
     let create = r#"{"create_request":{"key":"cXVpZXQ="}}"#;

@@ -157,7 +157,7 @@ async fn a_cluster_forms_through_a_discovery_service() {
 }
 
 #[tokio::test]
-async fn two_members_with_the_same_urls_are_refused() {
+async fn discovery_refuses_a_second_member_with_the_same_peer_urls() {
     let registry = Cluster::start(1, &[]);
     let endpoint = registry.members[0].endpoint();
     let flags = [

@@ -119,7 +119,7 @@ async fn force_new_cluster_is_refused_while_the_other_members_have_a_quorum() {
 /// A member was forced into a new cluster while the others were down. They come back and are a
 /// quorum.
 #[tokio::test(flavor = "multi_thread")]
-async fn old_members_keep_their_data_and_refuse_writes_while_the_forced_cluster_runs() {
+async fn members_left_out_by_force_new_cluster_keep_their_data_and_refuse_writes_while_it_runs() {
     let mut cluster = Cluster::start(3, &[]);
     let load = Load::start(&cluster, 4);
     load.more(200).await;

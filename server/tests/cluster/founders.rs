@@ -101,7 +101,7 @@ async fn the_first_member_of_a_grown_cluster_heals_after_the_loss_of_its_directo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_founder_that_took_writes_alone_keeps_them_and_exits_when_old_peers_return() {
+async fn a_wiped_first_member_that_accepted_writes_alone_keeps_them_and_exits_when_peers_return() {
     let mut cluster = grown_cluster().await;
     cluster.members.iter_mut().for_each(|member| member.kill());
     lose_first_directory(&mut cluster);
@@ -122,7 +122,7 @@ async fn a_wiped_founder_that_took_writes_alone_keeps_them_and_exits_when_old_pe
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_wiped_founder_exits_instead_of_healing_if_its_old_peers_have_no_leader() {
+async fn a_wiped_first_member_exits_instead_of_healing_if_its_old_peers_have_no_leader() {
     let mut cluster = grown_cluster().await;
     cluster.members.iter_mut().for_each(|member| member.kill());
     lose_first_directory(&mut cluster);

@@ -206,7 +206,7 @@ async fn two_damaged_members_heal_one_after_the_other() {
 /// too.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_damaged_leader_lets_a_healthy_member_lead() {
+async fn a_leader_that_finds_its_store_damaged_hands_over_leadership_and_heals() {
     let mut cluster = Cluster::start(3, &[PLAIN]);
     fill(&cluster).await;
     for member in &mut cluster.members {

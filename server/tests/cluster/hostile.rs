@@ -96,7 +96,7 @@ async fn a_heartbeat_with_the_maximum_term_stops_no_member() {
 
 /// The sender knows the ids, but no member answers at the URL that it names.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_handshake_alone_does_not_make_a_single_member_heal() {
+async fn a_handshake_from_an_unknown_peer_does_not_make_a_single_member_cluster_heal() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
     let header = cluster.client().member_list(true).await.unwrap().header;

@@ -87,7 +87,7 @@ async fn a_wiped_member_rejoins_although_the_import_lacked_the_initial_cluster_t
 }
 
 #[tokio::test]
-async fn an_imported_member_closes_peer_connections_while_it_queries_its_peers() {
+async fn an_imported_member_closes_incoming_peer_connections_during_its_startup_check_of_peers() {
     let mut cluster = exported(&[], &[]).await;
     let silent = TcpListener::bind(("127.0.0.1", cluster.members[2].peer_port)).unwrap();
     import(&cluster, &cluster.identity(0)).unwrap();

@@ -368,7 +368,7 @@ async fn inconsistent_dns_answers_do_not_split_the_cluster() {
 
 /// The certificate of each node names its own host and the host name that all nodes share.
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_with_certificates_find_each_other() {
+async fn new_nodes_form_one_cluster_through_dns_with_tls_on_the_peer_port() {
     let dns = NameServer::start(&[1, 2]);
     let mut cluster = prepare(&[&dns; 2], &["--expect", "2"]);
     let authority = Authority::new(cluster.path(), "ca");

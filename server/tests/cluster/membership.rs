@@ -394,7 +394,7 @@ async fn unhealthy_clusters_refuse(cluster: &mut Cluster) {
 /// Clients retry a write that a draining member rejects, but not a write that fails with
 /// `server stopped`. Only the writes in flight at the removal may fail that way.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_member_rejects_writes() {
+async fn a_client_of_a_removed_member_fails_over_with_at_most_one_failed_write() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
     let removed = (leader + 1) % 3;
@@ -415,7 +415,7 @@ async fn a_removed_member_rejects_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unstarted_members_count_against_the_quorum() {
+async fn a_membership_change_is_refused_if_the_started_members_would_be_no_quorum() {
     let mut cluster = Cluster::found(1, 3, &[]);
     let endpoints = serving(&cluster);
     let own = format!("{:x}", known(&cluster, 0).await.id);
@@ -574,7 +574,7 @@ async fn learners_are_promoted_once_they_have_caught_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_is_rebuilt_in_place_with_a_new_token() {
+async fn members_wiped_one_by_one_form_an_empty_cluster_with_a_new_initial_cluster_token() {
     let mut cluster = Cluster::start(3, &[]);
     put(&cluster.client(), "old", "v").await.unwrap();
     cluster.flags = vec!["--initial-cluster-token=new".to_owned()];
@@ -629,7 +629,7 @@ async fn adding_an_unreachable_member_does_not_lose_the_quorum() {
 /// A member sends its peer URLs when it connects, so they must not be longer than the others
 /// accept.
 #[tokio::test(flavor = "multi_thread")]
-async fn long_peer_urls_do_not_cut_a_member_off() {
+async fn a_member_update_with_overlong_peer_urls_is_refused() {
     let mut cluster = Cluster::start(3, &[]);
     let index = (cluster.leader().await + 1) % 3;
     let member = known(&cluster, index).await;

@@ -100,7 +100,7 @@ async fn a_watch_resumes_on_a_member_that_has_compacted_since_the_partition() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_connections_are_rejected_reports_progress_and_cancels_its_watches() {
+async fn a_member_that_its_peers_reject_sends_a_progress_notification_and_fails_its_watches() {
     let network = Network::start(&[]).await;
     let [lone, _] = network.followers;
     let watch = json_watch(network.member(lone));
@@ -117,7 +117,7 @@ async fn a_member_whose_connections_are_rejected_reports_progress_and_cancels_it
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopping_member_reports_progress_to_its_watches() {
+async fn a_stopping_member_sends_progress_notifications_so_watches_resume_after_a_compaction() {
     let mut cluster = Cluster::start(1, &[]);
     let client = cluster.client();
     let over_json = json_watch(&cluster.members[0]);

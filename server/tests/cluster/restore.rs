@@ -162,7 +162,7 @@ async fn a_twice_restored_cluster_rejects_members_of_the_first_restore() {
 /// The Kubernetes documentation restores with only `--data-dir`, and then starts the node with
 /// flags that list all three members.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_is_restored_alone_serves_while_the_former_members_run() {
+async fn a_member_restored_alone_serves_as_a_separate_cluster_while_its_former_peers_run() {
     let (mut cluster, file) = cluster_with_backup().await;
     for _ in 0..2 {
         lose(&mut cluster, 0);

@@ -66,7 +66,7 @@ async fn members_started_with_join_switch_to_tls_in_a_rolling_restart() {
 }
 
 #[tokio::test]
-async fn a_member_whose_url_scheme_changed_is_ready_after_member_update() {
+async fn a_member_that_switched_to_tls_is_not_ready_until_member_update_changes_its_peer_url() {
     let mut cluster = Cluster::start(3, &[]);
     let authority = Authority::new(cluster.path(), "ca");
     restart_with_tls(&mut cluster, 0, &authority);
@@ -144,7 +144,7 @@ async fn members_started_with_join_move_to_new_ports_in_a_rolling_restart() {
 }
 
 #[tokio::test]
-async fn after_the_member_keep_command_a_majority_can_stop_at_once_and_rejoin_later() {
+async fn after_member_keep_the_other_members_leave_when_stopped_together_and_rejoin_later() {
     let mut cluster = joined(3);
     let kept = (cluster.leader().await + 1) % 3;
     let others = [(kept + 1) % 3, (kept + 2) % 3];

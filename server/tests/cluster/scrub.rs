@@ -49,7 +49,7 @@ fn damage(path: &std::path::Path) {
 }
 
 #[test]
-fn a_member_of_three_that_finds_damage_heals() {
+fn a_member_of_a_three_member_cluster_heals_when_its_scrub_finds_damage() {
     let mut cluster = Cluster::start(3, &["--scrub-interval", "300ms"]);
     cluster.wait_healthy();
     let runtime = tokio::runtime::Runtime::new().unwrap();

@@ -219,7 +219,7 @@ async fn a_damaged_snapshot_is_refused() {
 /// while the file grows.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_stalled_snapshot_client_does_not_pin_pages_for_long() {
+async fn a_stalled_snapshot_download_is_cancelled_and_stops_pinning_old_pages() {
     const BEHIND: &str = "varve_store_oldest_reader_states";
     let cluster = Cluster::start(1, &["--slow-snapshot-timeout=20s", PLAIN]);
     let member = &cluster.members[0];

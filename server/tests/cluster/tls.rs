@@ -83,7 +83,7 @@ fn client(cluster: &Cluster, connector: &Arc<Connector>) -> Client {
 }
 
 #[tokio::test]
-async fn clients_and_members_need_certificates() {
+async fn client_and_peer_ports_refuse_connections_without_a_valid_certificate() {
     let (mut cluster, authority) = prepare(3, 3);
     let list = authority.revoke(&[]);
     cluster
@@ -160,7 +160,7 @@ async fn clients_and_members_need_certificates() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_peer_certificate_is_valid_for_only_one_member() {
+async fn a_member_is_refused_if_its_peer_certificate_names_another_host() {
     let (mut cluster, authority) = prepare(4, 3);
     // The third member shows a certificate of the right authority, but not its own.
     let own = cluster.members[2].extra.clone();
@@ -410,7 +410,7 @@ async fn a_cluster_works_with_self_signed_certificates_from_auto_tls() {
 }
 
 #[test]
-fn the_metrics_have_the_expiry_of_the_certificates_in_use() {
+fn the_metrics_report_the_expiry_time_of_the_certificates_in_use() {
     let folder = tempfile::tempdir().unwrap();
     let cert = |line: &str| {
         let dir = ["cert", "--force", "--dir", folder.path().to_str().unwrap()];

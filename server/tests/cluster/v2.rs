@@ -10,7 +10,7 @@ fn json(answer: Answer) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_member_serves_v2() {
+async fn followers_serve_the_v2_api_for_keys_members_and_statistics() {
     let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
     let port = |index: usize| cluster.members[index % 3].client_port;
@@ -53,7 +53,7 @@ async fn every_member_serves_v2() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_are_changed_through_v2() {
+async fn members_are_added_updated_and_removed_through_the_v2_api() {
     let cluster = Cluster::start(1, &[]);
     let port = cluster.members[0].client_port;
     let body = r#"{"peerURLs":["http://127.0.0.1:1"]}"#;

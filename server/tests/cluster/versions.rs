@@ -149,13 +149,13 @@ async fn the_first_request_of_a_new_cluster_runs_at_the_newest_cluster_version()
 }
 
 #[tokio::test]
-async fn the_first_request_of_a_new_cluster_may_exceed_the_old_size_limits() {
+async fn the_first_request_of_a_new_cluster_may_exceed_the_size_limits_of_older_cluster_versions() {
     let cluster = Cluster::start(1, &["--max-request-bytes=10485760"]);
     assert_eq!(put_beyond_old_limits(&cluster.members[0]).await, [""; 0]);
 }
 
 #[test]
-fn a_random_token_signing_key_replaces_roots_password_hash_and_invalidates_older_tokens() {
+fn tokens_signed_with_roots_password_hash_are_rejected_once_a_random_key_replaces_it() {
     const HASH: &str = "$2b$04$E/ezSmtUMOtBzDmXxyTPb.d4q2MB5Cj1cRRljSSv3SwC8k1Sdudou";
     let mut cluster = Cluster::prepare(3, &["--bcrypt-cost=4"]);
     let third = Arc::new(Mutex::new(SECOND_RELEASE));

@@ -144,7 +144,7 @@ fn the_console_asks_for_a_login_when_authentication_is_enabled() {
 
 #[test]
 #[ignore = "needs Chromium"]
-fn the_console_tells_a_new_user_the_next_step() {
+fn the_console_shows_hints_for_an_empty_store_a_truncated_value_and_a_member_that_is_down() {
     let mut cluster = Cluster::start(3, &[]);
     let member = &cluster.members[0];
     let url = format!("http://{}/", member.endpoint());

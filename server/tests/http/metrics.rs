@@ -6,7 +6,7 @@ use crate::common::{Cluster, get, put};
 const DURATIONS: &str = "etcd_server_request_duration_seconds";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_are_timed_by_type_and_success_in_the_buckets_of_etcd() {
+async fn request_duration_histograms_have_etcds_buckets_and_type_and_success_labels() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
     put(&member.client(), "a", "1").await.unwrap();

@@ -74,7 +74,7 @@ impl Installed {
 }
 
 #[test]
-fn a_node_called_etcd_has_etcds_files_and_http_endpoints() {
+fn a_node_started_as_etcd_has_etcds_file_paths_and_http_endpoints() {
     let installed = Installed::new();
     let url = |scheme, port| format!("{scheme}://127.0.0.1:{port}");
     let https = url("https", free_port());

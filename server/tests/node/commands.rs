@@ -29,7 +29,7 @@ fn grant(member: &Member) -> String {
 }
 
 #[test]
-fn without_a_quorum_commands_name_the_members_that_answer() {
+fn without_a_quorum_command_errors_list_which_members_answer() {
     let mut cluster = Cluster::start(3, &["--election-timeout=500"]);
     cluster.members[1].kill();
     cluster.members[2].kill();
@@ -60,7 +60,7 @@ fn without_a_quorum_commands_name_the_members_that_answer() {
 }
 
 #[test]
-fn without_a_quorum_a_failed_login_names_the_endpoints() {
+fn without_a_quorum_a_login_error_lists_which_endpoints_answer() {
     let mut cluster = Cluster::start(2, &["--election-timeout=500", "--bcrypt-cost=4"]);
     output(&cluster.members[0], "user add root:pw");
     output(&cluster.members[0], "auth enable");
@@ -158,7 +158,7 @@ fn the_space_command_without_a_prefix_counts_the_whole_store() {
 }
 
 #[test]
-fn protobuf_output_is_supported_only_for_etcds_messages() {
+fn protobuf_output_works_for_get_and_is_refused_for_endpoint_status() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
     output(member, "put a 1");

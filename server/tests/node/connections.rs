@@ -14,7 +14,7 @@ fn silent(port: u16, count: usize) -> Vec<TcpStream> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_connections_leave_file_descriptors_for_the_log() {
+async fn idle_connections_leave_enough_file_descriptors_for_new_wal_segments() {
     let flags = ["--max-request-bytes", "4000000"];
     let mut cluster = Cluster::prepare(1, &flags);
     cluster.spawn_with_files(0, 256);
@@ -34,7 +34,7 @@ async fn idle_connections_leave_file_descriptors_for_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn silent_connections_do_not_block_other_clients() {
+async fn connections_that_send_nothing_do_not_block_other_clients() {
     let metrics_port = free_port();
     let metrics_url = format!("http://127.0.0.1:{metrics_port}");
     let flags = ["--max-connections", "8", "--listen-metrics-urls"];

@@ -146,12 +146,12 @@ fn run(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn outputs_match_etcdctl() {
+async fn varvectl_prints_the_same_output_as_etcdctl() {
     compare(include_str!("etcdctl_3.4.23.txt"), &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn outputs_about_users_match_etcdctl() {
+async fn varvectl_prints_the_same_output_as_etcdctl_for_auth_commands() {
     let quick = ["--bcrypt-cost", "4"];
     compare(include_str!("etcdctl_3.5.1.txt"), &quick).await;
 }

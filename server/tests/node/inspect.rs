@@ -47,7 +47,7 @@ fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
-fn inspection_shows_and_checks_files_without_changing_them() {
+fn the_inspect_command_shows_and_checks_data_files_without_changing_them() {
     let mut cluster = Cluster::start(1, &["--value-compression=none"]);
     cluster.wait_healthy();
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -197,7 +197,7 @@ fn damaged(files: &[(PathBuf, Vec<u8>)], dir: &str, leaf: &str) {
 }
 
 #[test]
-fn compressed_values_are_returned_and_pass_the_check() {
+fn compressed_values_are_read_back_intact_and_pass_inspect_check() {
     let mut cluster = Cluster::start(1, &["--value-compression", "lz4"]);
     cluster.wait_healthy();
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -230,7 +230,7 @@ fn compressed_values_are_returned_and_pass_the_check() {
 }
 
 #[test]
-fn the_store_of_another_engine_is_identified_and_not_reported_as_damaged() {
+fn inspect_check_names_another_engines_store_and_does_not_report_it_as_damaged() {
     let folder = tempfile::tempdir().unwrap();
     let text = include_str!("../../../engine/c/template.c");
     let library = varve_testing::programs::c_engine(folder.path(), "mine", text);

@@ -26,7 +26,7 @@ fn line(child: &mut Child) -> String {
 }
 
 #[test]
-fn the_command_runs_under_the_lock_and_its_exit_code_is_returned() {
+fn the_lock_command_runs_a_program_under_the_lock_and_returns_its_exit_code() {
     let cluster = Cluster::start(1, &[]);
     let endpoint = cluster.members[0].endpoint();
     let lock = |arguments: &[&str]| {
@@ -48,7 +48,7 @@ fn the_command_runs_under_the_lock_and_its_exit_code_is_returned() {
 }
 
 #[test]
-fn a_signal_releases_the_lock_at_once() {
+fn the_lock_command_releases_its_lock_at_once_on_sigterm_or_sigint() {
     let cluster = Cluster::start(1, &[]);
     let endpoint = cluster.members[0].endpoint();
     // The time to live of these locks is longer than the test may take.
@@ -95,7 +95,7 @@ fn a_signal_releases_the_lock_at_once() {
 }
 
 #[test]
-fn a_lock_is_free_when_its_holder_dies() {
+fn the_lock_of_a_killed_holder_is_released_when_its_lease_expires() {
     let cluster = Cluster::start(1, &["--election-timeout=500"]);
     let endpoint = cluster.members[0].endpoint();
     let mut holder = start(&endpoint, &["lock", "--ttl=2", "job"]);

@@ -54,7 +54,7 @@ async fn clients_get_a_lock_in_the_order_in_which_they_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_gives_up_leaves_the_queue() {
+async fn a_client_that_times_out_or_disconnects_leaves_the_lock_queue() {
     let cluster = Cluster::start(1, &[]);
     let client = cluster.client();
     let sessions = [(); 3].map(|()| Session::open(&client, TTL));
@@ -119,7 +119,7 @@ async fn a_lock_is_not_reentrant_within_a_session() {
 
 /// The protected resource is a key, and the transaction checks the fencing token.
 #[tokio::test(flavor = "multi_thread")]
-async fn two_holders_never_both_pass_the_fencing_check() {
+async fn a_write_with_the_fencing_token_of_an_expired_lock_holder_fails() {
     let cluster = Cluster::start(1, &["--election-timeout=500"]);
     let client = cluster.client();
     let write = async |key: &[u8], token: i64| {

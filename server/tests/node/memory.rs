@@ -46,7 +46,7 @@ fn patient(node: &Cluster) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn greedy_clients_do_not_exhaust_memory_or_stop_others() {
+async fn clients_that_stall_large_requests_or_replies_neither_exhaust_memory_nor_block_others() {
     let budget = BUDGET_MIB.to_string();
     let node = Cluster::start(1, &["--disk", "psync", "--client-memory-mib", &budget]);
     let member = &node.members[0];
@@ -268,7 +268,7 @@ async fn large_reads_are_queued_and_delay_no_other_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_watch_events_wait_for_client_memory() {
+async fn large_watch_events_wait_for_free_memory_at_the_client_memory_limit_and_all_arrive() {
     let events = 24;
     let value = "v".repeat(500_000);
     let node = Cluster::start(1, &["--client-memory-mib", "4"]);
@@ -326,7 +326,7 @@ async fn a_watch_is_cancelled_at_an_event_that_can_never_fit_in_the_memory_limit
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_previous_value_larger_than_the_usual_reservation_is_returned() {
+async fn a_put_returns_a_prev_kv_that_exceeds_the_memory_usually_reserved_for_its_reply() {
     let flags = ["--client-memory-mib=64", "--max-request-bytes=33554432"];
     let node = Cluster::start(1, &flags);
     let client = patient(&node);

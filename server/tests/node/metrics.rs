@@ -48,7 +48,7 @@ async fn binary_and_json_requests_are_counted_in_the_grpc_metrics() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_requests_are_logged_with_their_stages() {
+async fn slow_requests_are_logged_with_the_duration_of_each_stage() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("node.log");
     let outputs = format!("default,{}", file.display());

@@ -129,7 +129,7 @@ async fn a_revision_larger_than_a_transaction_is_mirrored() {
 }
 
 #[tokio::test]
-async fn a_mirror_deletes_foreign_keys_only_with_the_overwrite_flag() {
+async fn make_mirror_needs_the_overwrite_flag_to_delete_keys_that_the_source_lacks() {
     let source = Cluster::start(1, &[]);
     let destination = source.start_another(1, &[]);
     let from = source.client();

@@ -321,7 +321,7 @@ async fn oversized_keys_values_and_frames_are_rejected() {
 }
 
 #[test]
-fn a_request_without_a_key_is_refused_without_a_quorum() {
+fn a_request_without_a_key_gets_its_validation_error_even_without_a_quorum() {
     let mut pair = Cluster::start(2, &[]);
     pair.members[1].kill();
     let mut raw = Raw::client(&pair);

@@ -63,7 +63,7 @@ fn fill(member: &Member) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn the_quota_triggers_early_compaction_and_slow_watches_retain_limited_history() {
+async fn the_quota_triggers_early_compaction_and_a_slow_watch_delays_it_only_up_to_a_limit() {
     let cluster = Cluster::start(1, &[QUOTA]);
     let member = &cluster.members[0];
     let client = cluster.client();
@@ -167,7 +167,7 @@ async fn early_compaction_starts_only_when_no_member_runs_an_earlier_release() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_deletion_and_one_compaction_free_space_under_the_quota() {
+async fn a_deletion_and_a_compaction_clear_the_nospace_alarm() {
     let cluster = Cluster::start(1, &[QUOTA, KEEP]);
     let member = &cluster.members[0];
     wait_for_quota(member, 16 << 20);

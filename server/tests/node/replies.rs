@@ -71,7 +71,7 @@ impl Raw {
 
 #[test]
 #[ignore = "slow"]
-fn simultaneous_large_replies_are_built_one_after_the_other() {
+fn pipelined_transactions_with_large_replies_are_proposed_singly_and_use_bounded_memory() {
     const KEYS: usize = 16;
     const VALUE: usize = 1 << 20;
     const TXNS: u64 = 40;
@@ -152,7 +152,7 @@ fn pipelined_puts_with_prev_kv_are_all_answered_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_returns_all_its_keys_or_has_no_effect() {
+async fn a_transaction_that_reads_too_much_is_rejected_and_writes_nothing() {
     let node = Cluster::start(1, &["--client-memory-mib=1024"]);
     crate::common::wait_for_version(&node.members, ClusterVersion::NEWEST.0);
     let client = node.client();

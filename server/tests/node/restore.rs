@@ -163,7 +163,7 @@ async fn a_failed_restore_leaves_no_log() {
 
 /// The log in `--wal-dir` dates from before the restore, and must not be replayed.
 #[tokio::test]
-async fn a_restore_is_not_undone_by_a_log_that_is_left_over() {
+async fn a_restored_node_refuses_to_start_with_a_wal_from_before_the_restore() {
     let lost = Lost::node().await;
     assert_eq!(lost.restore(&[]), None);
     let own = lost.cluster.members[0].files().join("wal");

@@ -89,7 +89,7 @@ async fn concurrent_full_scans_add_little_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_that_counts_too_many_long_keys_is_rejected() {
+async fn a_transaction_whose_count_only_ranges_cover_too_many_long_keys_is_rejected() {
     let cluster = Cluster::start(1, &[]);
     let client = patient_client(&cluster.members[0].endpoint());
     let keys: Vec<_> = (0..1000).map(|it| format!("k/{it:x<2000}")).collect();
@@ -122,7 +122,7 @@ async fn a_transaction_that_counts_too_many_long_keys_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_store_can_grow_to_a_quarter_of_a_limited_address_space() {
+async fn a_store_grows_to_256_mib_under_an_address_space_limit_of_1_gib() {
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.spawn_with_limit(0, "-v 1048576");
     let client = patient_client(&cluster.members[0].endpoint());

@@ -49,7 +49,7 @@ fn a_client_that_closes_its_sending_side_is_answered() {
 }
 
 #[test]
-fn a_watch_is_closed_if_its_request_and_the_eof_share_a_packet() {
+fn a_json_watch_is_created_and_closed_if_its_request_and_the_clients_fin_share_a_packet() {
     let cluster = Cluster::start(1, &[]);
     let mut stream = TcpStream::connect(("127.0.0.1", cluster.members[0].client_port)).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -92,7 +92,7 @@ async fn endpoints_may_have_commas_quotes_capitals_and_paths() {
 }
 
 #[test]
-fn listen_urls_that_share_a_port_are_served_or_reported_as_colliding() {
+fn listen_urls_may_share_a_port_only_if_they_have_the_same_scheme_and_purpose() {
     let mut cluster = Cluster::prepare(1, &["--auto-tls"]);
     let port = cluster.members[0].client_port;
     let http = format!("http://127.0.0.1:{port}");
@@ -123,7 +123,7 @@ fn listen_urls_that_share_a_port_are_served_or_reported_as_colliding() {
 }
 
 #[test]
-fn duplicate_member_names_are_reported() {
+fn a_duplicate_member_name_is_a_warning_in_member_add_and_an_error_at_startup() {
     let cluster = Cluster::found(1, 2, &[]);
     let [first, second] = [0, 1].map(|index| cluster.members[index].peer_url());
     let endpoint = cluster.members[0].endpoint();

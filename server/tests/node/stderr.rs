@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use crate::common::{Cluster, PATIENCE, put};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unread_diagnostic_log_blocks_nothing() {
+async fn a_full_or_closed_stderr_pipe_blocks_neither_requests_nor_shutdown() {
     let mut cluster = Cluster::prepare(1, &["--log-level", "debug"]);
     let stderr = cluster.spawn_with_pipe(0);
     cluster.wait_healthy();

@@ -9,7 +9,7 @@ use crate::common::{Cluster, get, put, run_to_end};
 const TEMPLATE: &str = include_str!("../../../engine/c/template.c");
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_c_engine_serves_requests_and_is_required_to_reopen_its_store() {
+async fn a_c_storage_engine_serves_requests_and_other_engines_refuse_to_open_its_store() {
     let folder = tempfile::tempdir().unwrap();
     // This destructor imitates those of RocksDB, which abort a process whose database is still
     // open.
@@ -55,7 +55,7 @@ async fn a_c_engine_serves_requests_and_is_required_to_reopen_its_store() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_trace_has_sizes_but_no_values_and_is_never_overwritten() {
+async fn an_engine_trace_records_value_sizes_and_is_not_overwritten_by_a_restart() {
     for hides_keys in [false, true] {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("trace");

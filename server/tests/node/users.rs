@@ -305,7 +305,7 @@ fn random_request(
 }
 
 #[test]
-fn no_reply_or_change_exceeds_the_granted_permissions() {
+fn random_requests_read_and_change_only_the_keys_that_the_users_permissions_cover() {
     let cluster = Cluster::start(1, &FLAGS);
     let member = &cluster.members[0];
     let mut root = enable(member);

@@ -52,7 +52,7 @@ fn relative(text: &str, base: u64) -> String {
 }
 
 #[test]
-fn requests_are_answered_as_by_etcd() {
+fn v2_requests_are_answered_as_by_etcd() {
     let cluster = Cluster::start(1, &[]);
     let mut base = 0;
     let mut lines = REQUESTS.lines();

@@ -132,7 +132,7 @@ async fn the_events_of_a_revision_arrive_together_and_in_order() {
 }
 
 #[tokio::test]
-async fn filters_drop_events_and_a_compacted_start_revision_is_rejected() {
+async fn watch_filters_drop_puts_or_deletes_and_a_compacted_start_revision_is_rejected() {
     let node = Cluster::start(1, &[]);
     let client = node.client();
     let request = WatchRequest {
@@ -274,7 +274,7 @@ async fn one_connection_serves_ten_thousand_single_key_watches() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_that_is_not_read_needs_no_memory_and_misses_nothing() {
+async fn a_watch_that_is_not_read_uses_bounded_memory_and_misses_no_event() {
     let node = Cluster::start(1, &[]);
     let client = node.client();
     let end = KeyRange::prefix_end(b"big/");
@@ -330,7 +330,7 @@ async fn a_watch_gets_progress_notifications_when_idle_and_on_request() {
 /// Watches with too little flow-control credit for a frame still get their first event from the
 /// buffer of recent events. They get no more until the client grants credit.
 #[tokio::test]
-async fn a_watch_with_minimal_credit_still_receives_an_event() {
+async fn a_watch_with_too_little_flow_control_credit_for_a_frame_still_gets_its_first_event() {
     const LARGEST: u32 = 40;
     let node = Cluster::start(1, &[]);
     let client = node.client();

@@ -190,7 +190,7 @@ async fn a_large_deletion_takes_no_memory_for_slow_watches() {
 }
 
 #[tokio::test]
-async fn flow_control_applies_within_a_revision() {
+async fn a_watch_without_flow_control_credit_pauses_in_the_middle_of_a_revision() {
     let node = Cluster::start(1, &[]);
     let client = node.client();
     let mut watch = Frames::connect(&node).await;

@@ -377,7 +377,7 @@ fn excess_writes_to_slow_disks_are_rejected_while_other_clients_are_served() {
 
 #[test]
 #[ignore = "slow"]
-fn watches_move_away_from_a_leader_whose_store_file_cannot_grow() {
+fn watches_fail_over_from_a_leader_whose_store_file_cannot_grow() {
     let nodes = Nodes::start();
     let old = nodes.leader();
     let other = (old + 1) % 3;
@@ -470,7 +470,7 @@ fn a_cluster_on_full_disks_refuses_puts_but_deletes_and_compacts() {
 
 #[test]
 #[ignore = "slow"]
-fn clients_move_away_from_a_full_member_while_a_quorum_has_free_space() {
+fn clients_fail_over_from_a_member_with_a_full_disk_while_a_quorum_has_free_space() {
     let nodes = Nodes::start();
     let first = nodes.leader();
     let [second, third] = [1, 2].map(|step| (first + step) % 3);

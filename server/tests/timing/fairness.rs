@@ -94,7 +94,7 @@ fn assert_fair(what: &str, took: Duration, (gets, longest): (u32, Duration)) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn scans_of_one_connection_do_not_delay_the_others() {
+async fn scans_of_one_connection_do_not_delay_gets_on_other_connections() {
     const KEYS: usize = 100_000;
     let node = Cluster::start(1, &FLAGS);
     let client = patient(&node);
@@ -176,7 +176,7 @@ async fn scans_of_one_connection_do_not_delay_the_others() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn busy_clients_do_not_delay_other_members() {
+async fn the_peer_port_answers_faster_than_a_client_port_that_is_saturated_with_scans() {
     let node = Cluster::start(1, &FLAGS);
     fill(&patient(&node), "k", 0..20_000, b"v").await;
     let nothing = RangeRequest {
@@ -254,7 +254,7 @@ async fn answer_of(
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_client_that_stops_reading_pins_no_old_pages() {
+async fn a_range_reply_to_a_stalled_client_stays_consistent_despite_writes_and_a_compaction() {
     // Far more than the socket buffers hold.
     const KEYS: usize = 2_000;
     let value = vec![b'x'; 20_000];

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cancel_abandons_one_earlier_write_and_a_disconnect_abandons_all() {
+    fn a_cancel_abandons_the_earlier_write_with_its_id_and_a_disconnect_abandons_all_writes() {
         let mut departures = Departures::default();
         let first = departures.add_batch(vec![7, 8, 9]);
         departures.cancel(8, 0);

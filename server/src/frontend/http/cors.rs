@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_known_origins_are_allowed() {
+    fn cors_allows_an_origin_only_if_it_is_listed_or_the_list_is_a_wildcard() {
         let mut request = HeaderMap::new();
         let page = HeaderValue::from_static("https://a.example");
         let all = ["*".to_owned()];

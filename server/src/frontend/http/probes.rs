@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_query_sets_verbose_and_the_excluded_checks() {
+    fn a_probes_query_string_sets_verbose_output_and_the_excluded_checks() {
         let found = ProbeOptions::of("verbose&exclude=disk&exclude=non_learner&x=y");
         assert!(found.is_verbose);
         assert_eq!(found.excluded, ["disk", "non_learner"]);

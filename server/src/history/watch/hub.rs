@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn only_watchers_of_the_key_wake_and_only_once() {
+    fn a_put_wakes_only_the_watchers_of_its_key_that_are_not_awake_already() {
         let mut test = Test::new();
         let a = test.add("a", 2, 1);
         let b = test.add("b", 2, 2);

@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn single_keys_intervals_and_open_ranges_match_the_right_keys() {
+    fn the_watcher_index_matches_single_keys_bounded_ranges_and_open_ended_ranges() {
         let ranges: [(&[u8], &[u8]); 6] = [
             (b"a", b""),
             (b"a", b"c"),
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn the_index_agrees_with_a_linear_search() {
+    fn the_watcher_index_finds_the_same_watchers_as_a_linear_search() {
         let mut next = random_bytes();
         let mut interest = Interest::default();
         let mut watchers: Vec<Option<OwnedRange>> = Vec::new();
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tree_stays_balanced_for_any_order_and_overlap() {
+    fn the_tree_of_watched_ranges_stays_shallow_for_adjacent_nested_and_overlapping_ranges() {
         const RANGES: u32 = 20_000;
         let key = |number: u32| number.to_be_bytes();
         type Range = fn(u32) -> (u32, u32);

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_index_agrees_with_a_linear_scan() {
+    fn looking_up_a_key_in_a_batch_of_recent_events_agrees_with_a_linear_scan() {
         let mut store = TestStore::new();
         let keys: Vec<_> = (0..100).map(|i| format!("k{}", i * 7 % 10)).collect();
         let names: Vec<_> = keys.iter().map(String::as_str).collect();

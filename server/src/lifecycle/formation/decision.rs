@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_to_join_a_node_is_withdrawn_once_that_node_cannot_form_a_cluster() {
+    fn a_new_node_withdraws_its_promise_to_join_a_peer_that_cannot_form_a_cluster_any_more() {
         let mut own = own("b", 2, 3);
         own.promise(1, "a");
         let b = || new("b", 2, 1);

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn idle_connections_do_not_lock_out_other_clients() {
+    async fn a_node_that_waits_for_its_peers_evicts_idle_connections_and_still_answers_probes() {
         let (clients, client_address) = listener();
         let (members, member_address) = listener();
         let (metrics, metrics_address) = listener();

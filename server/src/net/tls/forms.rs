@@ -54,7 +54,7 @@ fn verify(trusted: &str, chain: &[&str], now: UnixTime) -> Result<(), Error> {
 }
 
 #[test]
-fn legacy_certificates_are_accepted_only_within_their_validity() {
+fn v1_sha1_and_other_legacy_certificates_are_accepted_only_within_their_validity_period() {
     let year =
         |year: u64| UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 31_557_600));
     for (trusted, chain) in [
@@ -159,7 +159,7 @@ fn node(files: TlsFiles, version: &str) -> Config {
 }
 
 #[tokio::test]
-async fn both_ports_and_tls_versions_accept_all_certificate_forms() {
+async fn legacy_and_self_signed_certificates_are_verified_on_both_ports_with_tls_1_2_and_1_3() {
     let server = ("server", "p256");
     for ((own, own_key), (name, key), trusted, is_admitted) in [
         (server, ("v1", "p256"), "ca", true),

@@ -165,7 +165,7 @@ async fn each_combination_of_tls_flags_is_enforced_or_rejected_with_a_reason() {
 }
 
 #[tokio::test]
-async fn a_certificate_from_a_trusted_ca_passes_client_auth_but_not_the_host_check() {
+async fn a_trusted_client_certificate_is_refused_if_it_names_no_allowed_host() {
     let keys = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/keys");
     let mut options = ClientTls {
         skip_verify: true,

@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn events_older_than_the_initial_read_of_the_queue_are_ignored() {
+    fn a_lock_queue_ignores_events_from_before_the_revision_at_which_it_was_read() {
         let mut order = with_waiting(&["a", "b"]);
         let turn = Turn::from(KeyValueRef::from(&put("a", 8, 8).kv));
         assert_eq!(order.restart(9, vec![turn]).len(), 2);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_was_deleted_and_written_again_queues_up_again() {
+    fn a_lock_key_that_is_deleted_and_written_again_moves_to_the_back_of_the_queue() {
         let mut order = with_waiting(&["a", "b"]);
         woken(&mut order, &[put("a", 2, 2), put("b", 3, 3)]);
         let again = [delete("a", 4), put("a", 5, 5)];

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cache_of_granted_lock_writes_evicts_the_oldest_revision_when_full() {
+    fn the_cache_of_revisions_written_by_granted_lock_requests_evicts_the_oldest_when_full() {
         let writes = SettledWrites::default();
         (0..=MAX_WRITES as i64).for_each(|revision| writes.insert(revision));
         assert!(!writes.contains(0) && writes.contains(1));

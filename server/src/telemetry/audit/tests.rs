@@ -138,7 +138,7 @@ fn a_full_audit_file_is_rotated() {
 }
 
 #[test]
-fn a_blocked_file_delays_no_request_and_dropped_lines_are_reported() {
+fn a_blocked_audit_file_delays_no_request_and_dropped_lines_are_reported() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("pipe");
     let made = std::process::Command::new("mkfifo").arg(&path).status();

@@ -156,7 +156,7 @@ mod tests {
     use crate::telemetry::rotation::RotatingFile;
 
     #[test]
-    fn only_the_owner_may_read_a_new_log() {
+    fn a_new_diagnostic_log_file_is_readable_only_by_its_owner() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.log");
         let options = LogOptions::default();
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn rotation_needs_exactly_one_log_file() {
+    fn log_rotation_is_rejected_unless_the_only_log_output_is_one_file() {
         let mut options = LogOptions {
             rotates: true,
             rotation: RotationOptions::parse("{\"maxsize\": 1, \"compress\": true}").unwrap(),

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dropped_lines_are_counted() {
+    fn log_lines_dropped_by_a_full_queue_or_a_failed_write_are_counted_in_a_notice() {
         let queue = OutputQueue::new(2);
         for number in 0..5 {
             queue.push(Level::INFO, &format!("{number}\n").into_bytes().into());

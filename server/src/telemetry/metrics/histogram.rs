@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn varves_and_etcds_bucket_bounds_both_get_exact_counts() {
+    fn a_histogram_gives_exact_counts_for_both_varves_and_etcds_bucket_bounds() {
         for bounds in [&BOUNDS_US[..], &ETCD_BOUNDS_US] {
             let histogram = Histogram::default();
             for bound in bounds {

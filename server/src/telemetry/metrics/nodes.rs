@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn send_times_give_the_mean_deviation_and_extremes_for_each_peer() {
+    fn send_latency_statistics_give_each_peers_mean_standard_deviation_and_extremes() {
         let peers = PeerTimes::default();
         for millis in [1, 3] {
             peers.note(7, Some(Duration::from_millis(millis)));

@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_of_a_compressed_file_is_not_used_again() {
+    fn log_rotation_does_not_reuse_the_name_of_a_file_that_was_compressed() {
         let folder = tempfile::tempdir().unwrap();
         for _ in 0..20 {
             let name = Dated::default().new_name(&folder.path().join("node.log"));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_removed_does_not_stop_the_cleanup() {
+    fn a_rotated_log_file_that_cannot_be_removed_does_not_stop_the_removal_of_others() {
         let folder = tempfile::tempdir().unwrap();
         let of_year = |year| {
             let name = format!("node-{year}-01-01T00-00-00.000.log");
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn old_files_are_compressed_and_then_removed() {
+    fn rotated_log_files_are_compressed_and_those_beyond_the_age_or_count_limit_are_removed() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.log");
         for other in ["node-x.log", "node-2020-01-01T00-00-00.000.txt"] {

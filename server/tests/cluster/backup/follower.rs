@@ -61,7 +61,7 @@ async fn a_continuous_backup_saves_changes_while_a_full_snapshot_waits_for_the_d
 
 #[test]
 #[ignore = "slow"]
-fn a_slow_login_may_take_the_whole_dial_timeout() {
+fn a_continuous_backup_waits_for_a_slow_connection_within_its_dial_timeout() {
     let cluster = Cluster::start(1, &[]);
     let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = proxy.local_addr().unwrap().to_string();

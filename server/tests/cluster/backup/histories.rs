@@ -45,7 +45,7 @@ fn exists(cluster: &Cluster, path: impl AsRef<Path>) -> bool {
 }
 
 #[test]
-fn a_node_that_lost_its_data_does_not_displace_older_backups() {
+fn backups_from_before_a_node_lost_its_data_are_kept_beyond_the_retention() {
     let mut cluster = Cluster::start(1, &[]);
     let flags = "--full-interval 1s --retention 1s --metrics-file backup.prom";
     let follower = Follower::start(&cluster, flags);
@@ -83,7 +83,7 @@ fn a_cluster_with_lower_revisions_starts_a_new_backup_history() {
 }
 
 #[test]
-fn two_backup_directories_in_one_bucket_do_not_mix() {
+fn two_backup_directories_copied_into_one_are_restored_as_separate_histories() {
     let cluster = Cluster::start(1, &[]);
     for keys in ["a b", "c"] {
         let follower = Follower::start(&cluster, "");
@@ -124,7 +124,7 @@ fn a_continuous_backup_exits_when_another_host_takes_over_its_directory() {
 }
 
 #[test]
-fn a_backup_disk_that_is_mounted_late_keeps_its_snapshot_chains() {
+fn a_backup_disk_mounted_after_the_continuous_backup_started_keeps_its_older_backups() {
     let mut cluster = Cluster::start(1, &[]);
     let follower = Follower::start(&cluster, "");
     put_and_save(&cluster, "a b c d");
@@ -147,7 +147,7 @@ fn a_backup_disk_that_is_mounted_late_keeps_its_snapshot_chains() {
 }
 
 #[test]
-fn a_broken_snapshot_chain_is_not_continued_and_starts_no_new_backup_history() {
+fn after_a_damaged_snapshot_the_backup_starts_a_new_chain_in_the_same_history() {
     let cluster = Cluster::start(1, &[]);
     let follower = Follower::start(&cluster, "");
     await_saved(&cluster, 1);
@@ -188,7 +188,7 @@ fn a_backup_directory_of_the_last_release_is_continued() {
 }
 
 #[tokio::test]
-async fn a_second_restore_bumps_the_revision_beyond_those_of_the_first() {
+async fn a_second_restore_bumps_the_revision_beyond_all_revisions_used_since_the_first() {
     let mut cluster = Cluster::start(1, &[]);
     let _follower = Follower::start(&cluster, "");
     await_saved(&cluster, 1);

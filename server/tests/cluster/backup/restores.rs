@@ -10,7 +10,7 @@ use crate::common::{Cluster, put, varvectl, wait_until};
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn each_restore_has_the_hash_of_its_revision_after_kills_and_compactions() {
+async fn a_restore_to_a_revision_has_the_original_state_hash_despite_kills_and_compactions() {
     let mut cluster = Cluster::start(3, &[]);
     let mut seed = 44;
     let mut below = |bound| varve_engine::random::next(&mut seed) % bound;
@@ -206,7 +206,7 @@ fn a_continuous_backup_needs_the_root_role_and_saves_the_users() {
 }
 
 #[test]
-fn the_last_restorable_point_has_the_users_of_that_time() {
+fn restoring_the_last_point_before_a_damaged_file_restores_the_users_of_that_time() {
     let cluster = Cluster::start(1, &[]);
     let follower = Follower::start(&cluster, "");
     for line in ["user add old:pw", "put a 1"] {

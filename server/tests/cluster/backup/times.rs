@@ -16,7 +16,7 @@ fn dating_cluster(members: usize) -> Cluster {
 }
 
 #[test]
-fn a_member_that_catches_up_keeps_the_leaders_timestamps() {
+fn a_backup_from_a_member_that_caught_up_late_has_the_original_times_of_the_writes() {
     let mut cluster = dating_cluster(3);
     let mut command = crate::common::varvectl();
     command.current_dir(cluster.path());

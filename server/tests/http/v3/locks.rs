@@ -130,7 +130,7 @@ fn a_lock_holder_that_repeats_its_lock_request_changes_nothing() {
 /// The node cannot tell such a key from one of an earlier lock request that still waits at an
 /// isolated member, and that could delete the key later.
 #[test]
-fn a_lock_request_rewrites_a_queue_key_that_a_plain_put_created() {
+fn a_lock_request_rewrites_its_lock_key_if_a_plain_put_created_that_key() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
     granted(member, &[1]);

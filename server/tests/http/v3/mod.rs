@@ -166,7 +166,7 @@ fn members_and_alarms_are_answered_as_by_etcd() {
 }
 
 #[test]
-fn the_json_forms_that_etcd_accepts_are_accepted() {
+fn requests_may_use_the_alternative_json_encodings_that_etcd_accepts() {
     replay(include_str!("json.txt"));
 }
 

@@ -29,7 +29,7 @@ fn bytes(text: &str) -> Value {
 }
 
 #[test]
-fn space_usage_is_reported_page_by_page() {
+fn the_space_usage_report_is_paginated() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
     for key in ["/a/1", "/a/2", "/b", "/c/1"] {
@@ -139,7 +139,7 @@ fn any_member_reports_the_load_of_all_members() {
 }
 
 #[test]
-fn load_history_and_space_requests_check_permissions() {
+fn the_load_key_history_and_space_usage_endpoints_check_permissions() {
     let cluster = Cluster::start(1, &["--bcrypt-cost", "4"]);
     let member = &cluster.members[0];
     super::users::enable(member);

@@ -66,7 +66,7 @@ fn a_call_times_out_at_its_deadline() {
 }
 
 #[test]
-fn only_calls_that_need_a_leader_fail_without_one() {
+fn without_a_leader_watches_and_serializable_reads_fail_only_with_the_hasleader_header() {
     let mut cluster = Cluster::start(2, &[]);
     let mut stream = ask(&cluster.members[0], NEEDS_LEADER, "watch", WATCH);
     assert!(stream.chunk().unwrap().contains("created"));

@@ -65,7 +65,7 @@ fn all_members_know_the_same_users() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_has_missed_auth_enable_accepts_a_new_token() {
+async fn a_member_that_has_not_yet_applied_auth_enable_accepts_a_new_token() {
     let cluster = Cluster::start(3, &FLAGS);
     let leader = cluster.leader().await;
     let [leader, late] = [0, 1].map(|step| &cluster.members[(leader + step) % 3]);
@@ -241,7 +241,7 @@ fn the_v2_api_has_the_same_users() {
 }
 
 #[test]
-fn the_v2_api_reads_and_writes_null_as_etcd_does() {
+fn the_v2_auth_api_accepts_and_returns_json_null_as_etcd_does() {
     let cluster = Cluster::start(1, &FLAGS);
     let none = r#"{"role":"r","permissions":{"kv":{"read":null,"write":null}}}"#;
     let empty = r#"{"role":"r","permissions":{"kv":{"read":[],"write":[]}}}"#;

@@ -125,7 +125,7 @@ fn a_compacted_start_revision_cancels_the_watch_but_keeps_the_stream() {
 }
 
 #[test]
-fn a_revision_is_fragmented_only_if_the_client_allows_it() {
+fn the_events_of_a_large_revision_are_split_only_if_the_watch_sets_fragment() {
     let cluster = Cluster::start(1, &["--max-request-bytes", "4000000"]);
     let member = &cluster.members[0];
     let value = "v".repeat(600_000);

@@ -178,7 +178,7 @@ fn keep_alive_observe_and_snapshot_stream_over_a_websocket() {
 }
 
 #[test]
-fn unary_methods_answer_one_request_with_one_message() {
+fn a_unary_method_over_a_websocket_sends_one_reply_and_closes_the_socket() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
     let once = |path, request: &str| {
@@ -252,7 +252,7 @@ fn a_token_is_accepted_in_a_header_a_subprotocol_or_a_cookie() {
 }
 
 #[test]
-fn bad_input_fails_only_its_own_call() {
+fn a_malformed_or_oversized_message_closes_only_its_own_websocket() {
     let cluster = Cluster::start(1, &["--max-request-bytes", "100000"]);
     let member = &cluster.members[0];
     let open = || Socket::open(member, "watch", "");
@@ -283,7 +283,7 @@ fn bad_input_fails_only_its_own_call() {
 }
 
 #[test]
-fn unfinished_and_unread_messages_count_against_the_memory_for_clients() {
+fn partly_received_requests_and_unsent_events_count_against_the_client_memory_limit() {
     let cluster = Cluster::start(1, &["--client-memory-mib", "16"]);
     let member = &cluster.members[0];
     let begin = || {

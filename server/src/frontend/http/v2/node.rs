@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_precedes_its_children_and_shadows_a_key_with_its_path() {
+    fn a_v2_listing_puts_a_directory_before_its_children_and_omits_a_key_with_the_same_path() {
         let keys = ["/a", "/a-b", "/a/b/c", "/a/b/d", "/z"].map(file).to_vec();
         let nodes = in_order(
             TreeNode::around(b"", 0),
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn implicit_directories_count_against_the_listing_budget() {
+    fn implicit_parent_directories_count_against_the_size_limit_of_a_v2_listing() {
         let deep = "/d".repeat(900);
         let keys: Vec<_> = (0..100).map(|n| file(&format!("/{n}{deep}"))).collect();
         assert_eq!(

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sample_key_of_the_rfc_gets_the_expected_accept_value() {
+    fn the_sample_websocket_key_of_rfc_6455_gets_the_expected_accept_value() {
         let answer = proof(b"dGhlIHNhbXBsZSBub25jZQ==");
         assert_eq!(answer.unwrap(), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
         assert_eq!(
