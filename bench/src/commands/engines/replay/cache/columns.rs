@@ -91,7 +91,6 @@ impl Columns {
     pub(super) fn try_header(&mut self, line: &[u8]) -> bool {
         let names = line.trim_ascii_start();
         let is_named = |column: &Column| matches!(column, Column::Named(_));
-        let is_comment = |line: &[u8]| line.trim_ascii_start().starts_with(b"#");
         let stays = |header: &[u8]| !is_comment(header) || is_comment(line);
         let is_settled = self.separator.is_some() || self.header.as_deref().is_some_and(stays);
         if is_settled || !self.given.iter().flatten().any(is_named) {
@@ -122,13 +121,15 @@ impl Columns {
     }
 
     /// Like [`Self::parse`], for a line that begins with `#`. A line with only spaces between its
-    /// words is a comment, unless the header or a request has shown that spaces separate the columns.
+    /// words is a comment, unless a request or a header without `#` has shown that spaces separate
+    /// the columns.
     pub(super) fn parse_like_a_comment(
         &mut self,
         line: &[u8],
     ) -> Result<Option<CacheRequest>, String> {
-        let header = self.header.as_deref().map(separator_of);
-        if self.separator.or(header) != Some(b' ') && separator_of(line) == b' ' {
+        let header = self.header.as_deref().filter(|it| !is_comment(it));
+        let separator = self.separator.or(header.map(separator_of));
+        if separator != Some(b' ') && separator_of(line) == b' ' {
             return Ok(None);
         }
         self.parse(line)
@@ -153,8 +154,7 @@ impl Columns {
         }
         let [time, key, key_size, size, operation, ttl] = found;
         let size = size.unwrap_or_default();
-        let is_word = |first: &u8| !matches!(first, b'0'..=b'9' | b'-' | b'+');
-        if is_first && bare(size).first().is_some_and(is_word) {
+        if is_first && is_word(bare(size)) {
             self.header = Some(line.to_vec());
             return Ok(None);
         }
@@ -169,6 +169,15 @@ impl Columns {
         };
         fields.parse().map(Some)
     }
+}
+
+fn is_comment(line: &[u8]) -> bool {
+    line.trim_ascii_start().starts_with(b"#")
+}
+
+/// Returns whether a cell begins with a letter. Text that is not UTF-8 counts as a word too.
+fn is_word(cell: &[u8]) -> bool {
+    str::from_utf8(cell).map_or(true, |text| text.starts_with(char::is_alphabetic))
 }
 
 fn cell_in<'l>(cells: &[&'l [u8]], column: &Column, line: &[u8]) -> Result<&'l [u8], String> {
@@ -239,7 +248,7 @@ mod tests {
         ] {
             assert_eq!(read(columns, text.as_bytes()).map(|it| it.len()), Ok(2));
         }
-        for first in ["a,1O0", "a,-1", "a,"] {
+        for first in ["a,1O0", "a,-1", "a,", "a,.5", "a,?", "a,１００"] {
             assert!(read("key=1,size=2", format!("{first}\nb,100\n").as_bytes()).is_err());
         }
     }
@@ -255,6 +264,7 @@ mod tests {
                 "# the key and size of each request\nkey,size",
             ),
             ("key=key,size=size", "# time, key, size\nkey,size"),
+            ("key=key,size=size", "# key size\n#version 2\nkey,size"),
         ] {
             let requests = read(columns, format!("{head}\na,100\nb,100\n").as_bytes());
             assert_eq!(requests.map(|it| it.len()), Ok(2), "{head}");
