@@ -124,7 +124,8 @@ fn model_checking_a_voter_removal_shows_that_a_resent_proposal_is_applied_at_mos
 
 #[test]
 #[ignore = "slow"]
-fn model_checking_the_removal_of_one_of_three_voters_up_to_2_terms_and_1_write_finds_no_violation() {
+fn model_checking_the_removal_of_one_of_three_voters_up_to_2_terms_and_1_write_finds_no_violation()
+{
     let scenario = Scenario::new(THREE_TO_TWO, 2).with_writes(1).with_reads();
     assert_safe(scenario, CHANGE_PATHS);
 }
@@ -138,7 +139,8 @@ fn model_checking_the_removal_of_one_of_three_voters_up_to_3_terms_finds_no_viol
 
 #[test]
 #[ignore = "slow"]
-fn model_checking_the_removal_of_one_of_three_voters_up_to_3_terms_and_1_write_finds_no_violation() {
+fn model_checking_the_removal_of_one_of_three_voters_up_to_3_terms_and_1_write_finds_no_violation()
+{
     let scenario = Scenario::new(THREE_TO_TWO, 3)
         .with_writes(1)
         .with_reads()
@@ -157,7 +159,8 @@ fn model_checking_the_removal_of_one_of_four_voters_up_to_3_terms_finds_no_viola
 
 #[test]
 #[ignore = "slow"]
-fn model_checking_a_promotion_from_two_to_three_voters_up_to_3_terms_and_1_write_finds_no_violation() {
+fn model_checking_a_promotion_from_two_to_three_voters_up_to_3_terms_and_1_write_finds_no_violation()
+ {
     let scenario = Scenario::new(TWO_TO_THREE, 3)
         .with_writes(1)
         .with_reads()
@@ -174,7 +177,8 @@ fn model_checking_a_promotion_from_three_to_four_voters_up_to_2_terms_finds_no_v
 
 #[test]
 #[ignore = "slow"]
-fn model_checking_a_promotion_from_three_to_four_voters_up_to_2_terms_and_1_write_finds_no_violation() {
+fn model_checking_a_promotion_from_three_to_four_voters_up_to_2_terms_and_1_write_finds_no_violation()
+ {
     let scenario = Scenario::new(THREE_TO_FOUR, 2)
         .with_writes(1)
         .with_reads()

@@ -72,7 +72,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_learner_is_promotable_after_two_consecutive_catch_up_rounds_each_under_an_election_timeout() {
+    fn a_learner_is_promotable_after_two_consecutive_catch_up_rounds_each_under_an_election_timeout()
+     {
         let mut promotions = Promotions::default();
         let mut note = |matched, last, tick| promotions.note(1, matched, last, tick, 100);
         // The first round brings 1000 entries and takes as long as an election.

@@ -106,7 +106,8 @@ mod tests {
     }
 
     #[test]
-    fn clusters_restored_from_different_backups_get_ids_that_differ_from_each_other_and_the_original() {
+    fn clusters_restored_from_different_backups_get_ids_that_differ_from_each_other_and_the_original()
+     {
         let former = cluster_id([1, 2, 3]);
         let ids = [&b"a"[..], b"b"].map(|backup| restored_cluster_id(former, backup));
         assert_eq!(ids[0], restored_cluster_id(former, b"a"));

@@ -195,7 +195,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_histogram_counts_each_duration_in_the_first_bucket_whose_upper_bound_is_at_least_as_large() {
+    fn a_histogram_counts_each_duration_in_the_first_bucket_whose_upper_bound_is_at_least_as_large()
+    {
         let histogram = Histogram::default();
         for us in [0, 50, 51, 1_638_400, 1_638_401] {
             histogram.observe(Duration::from_micros(us));

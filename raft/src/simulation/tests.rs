@@ -265,7 +265,8 @@ fn step_until(world: &mut World, holds: impl Fn(&World) -> bool) {
 }
 
 #[test]
-fn only_the_leader_can_start_a_snapshot_transfer_and_the_transfer_completes_after_a_leader_change() {
+fn only_the_leader_can_start_a_snapshot_transfer_and_the_transfer_completes_after_a_leader_change()
+{
     let mut world = World::new(1, Profile::Fair, false);
     step_until(&mut world, |world| world.steps == 2000);
     let status = |world: &World, id| {

@@ -139,7 +139,8 @@ fn a_former_leader_does_not_use_its_own_durable_index_for_an_early_commit() {
 }
 
 #[test]
-fn a_read_index_without_a_heartbeat_round_covers_early_commits_and_needs_a_follower_in_the_same_term() {
+fn a_read_index_without_a_heartbeat_round_covers_early_commits_and_needs_a_follower_in_the_same_term()
+ {
     let mut leader = upgraded_leader();
     leader.sync_put();
     assert_eq!(leader.read_indexes(2), [leader.last_index()]);
@@ -175,7 +176,8 @@ fn a_read_index_reply_does_not_raise_the_followers_commit_index() {
 }
 
 #[test]
-fn early_commit_and_heartbeat_free_reads_are_off_below_cluster_version_4_and_in_membership_changes() {
+fn early_commit_and_heartbeat_free_reads_are_off_below_cluster_version_4_and_in_membership_changes()
+{
     let mut held = Leader::new();
     assert_eq!((held.sync_put(), held.read_indexes(2)), (0, vec![]));
 

@@ -195,7 +195,7 @@ fn enums_are_names_in_the_grpc_gateways_json_and_numbers_in_the_json_of_go_struc
 }
 
 proptest! {
-    /// A message that can be read is the same after writing and reading it again, in both encodings.
+    /// A message that can be read is the same after writing and reading it again.
     #[test]
     fn arbitrary_responses_round_trip_through_protobuf_and_transactions_through_json(
         bytes in prop::collection::vec(any::<u8>(), 0..64),

@@ -172,7 +172,8 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_keeps_leadership_unless_another_members_disk_links_or_condition_are_clearly_better() {
+    fn a_leader_keeps_leadership_unless_another_members_disk_links_or_condition_are_clearly_better()
+    {
         let stalled = with(|it| it.condition = Condition::Stalled);
         let lonely = with(|it| it.links = 1);
         let slow_favourite = Report {
