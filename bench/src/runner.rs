@@ -163,7 +163,8 @@ impl Runner {
         Ok(self.is_right)
     }
 
-    /// Completes the warnings, prints them, and adds them to the document and the plots.
+    /// Adds the warnings about the whole run, such as a busy machine. Prints all warnings, and writes
+    /// them into the JSON results and the plots.
     fn publish_warnings(&mut self) -> Result<()> {
         self.has_open_results = false;
         let cores = self.neighbours.as_ref().map_or(0.0, Neighbours::cores);

@@ -18,8 +18,8 @@ pub(crate) fn looks_random(bytes: &[u8]) -> bool {
     seen.into_iter().map(u32::from).sum::<u32>() >= RANDOM_DISTINCT
 }
 
-/// Returns whether a few short samples of an input with many values each look random. A single
-/// sample across values of different kinds would wrongly look random.
+/// Takes a few short samples from `piece`, which holds many values, and returns whether all of them
+/// look random. A single sample across values of different kinds would wrongly look random.
 fn all_values_look_random(piece: &[u8]) -> bool {
     let parts = piece.chunks_exact((piece.len() / SAMPLED_RUNS).max(SAMPLES));
     let mut runs = parts.map(|part| &part[(part.len() - SAMPLES) / 2..][..SAMPLES]);

@@ -22,8 +22,8 @@ pub trait StoreOwner {
     /// The time between two checks whether a checkpoint is due.
     const INTERVAL: Duration;
 
-    /// Runs the jobs that have arrived, and the owner's own work for this turn. Returns the storage
-    /// engine in use and its position, or `None` to stop the task.
+    /// Runs the queued `jobs` and any periodic work of the database or node. Returns the storage
+    /// engine in use with the applied index and the end of the log, or `None` to stop the task.
     ///
     /// # Errors
     /// Returns any error of the owner.

@@ -102,7 +102,8 @@ impl Identity {
     }
 }
 
-/// Returns the version of a built-in engine. A shared library of the user has only its hash.
+/// Returns the version of a built-in engine. Returns `None` for a user's shared library, which
+/// is identified by the hash of its file.
 fn built_in_version(engine: &str) -> Option<String> {
     let package = match engine {
         "btree" | "memory" => "varve-engine",

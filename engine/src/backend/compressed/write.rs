@@ -441,8 +441,8 @@ impl Batch for CompressedBatch<'_> {
     }
 
     fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool) {
-        // A peek must decompress an LZ4 value, so it needs the whole value. A `Kv` is exempt,
-        // because its peeks need not return any bytes.
+        // A peek must decompress an LZ4 value, so it needs the whole value. A `Kv`, which has a
+        // tag, is exempt: its values have no record header, so a peek needs only their length.
         let codec = self.store.codec();
         let whole = whole || codec.method == Method::Lz4 && codec.tag.is_none();
         self.store.inner.read_ahead(tree, keys, whole);

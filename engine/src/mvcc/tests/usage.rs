@@ -131,7 +131,7 @@ fn quota_compaction_keeps_half_the_free_quota_as_history_even_if_removal_lags() 
 }
 
 #[test]
-fn quota_compaction_spares_the_newest_revision_unless_its_history_exceeds_the_quota() {
+fn quota_compaction_keeps_the_values_that_the_last_write_replaced_if_they_fit() {
     let mut bench = Bench::new();
     let command = Command::Put(put(b"k", &[0; 59]));
     assert_eq!(within(&mut bench, 200, &command), -1);

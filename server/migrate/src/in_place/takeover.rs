@@ -85,8 +85,8 @@ impl EtcdDir {
             && self.restored_members().is_none()
     }
 
-    /// Returns the directory to Varve after an unfinished undo of the takeover. The Varve member
-    /// gets its log back, because the log holds its Raft votes.
+    /// Reverts an unfinished `move undo`: sets etcd's files aside, and puts Varve's back. The Varve
+    /// member gets its log back too, because the log holds its Raft votes.
     fn take_back(&self, engine: &str) -> Result<()> {
         self.set_etcd_aside(&self.undone(), engine)?;
         if !self.undone().join(MEMBER_FILE).exists() {

@@ -159,7 +159,8 @@ impl Tally {
     }
 }
 
-/// The key ranges of announced deletions, and the hashes and sizes that are precomputed for them.
+/// The key ranges of upcoming large deletions. The hash and the size of the records in each range
+/// are computed in advance, so that the deletion need not read them.
 #[derive(Debug, Default)]
 pub(in crate::mvcc) struct Survey {
     /// The key ranges of upcoming deletions whose hash and size are still to be computed: first key, and

@@ -24,7 +24,7 @@ fn the_first_member_list_after_varve_takes_over_from_etcd_has_all_client_urls() 
 
 #[test]
 #[ignore = "needs etcd"]
-fn the_hosts_copies_of_etcds_data_match_although_a_compaction_removed_part_of_a_transaction() {
+fn all_hosts_make_equal_copies_although_a_compaction_removed_part_of_a_transaction() {
     let Some(mut site) = Site::start(2, &[]) else {
         return;
     };
