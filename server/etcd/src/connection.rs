@@ -100,8 +100,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
             if calls.len() > running {
                 continue;
             }
-            // Send the pending output before accepting calls, so that a client that does not read
-            // cannot pile up further calls.
+            // Send before accepting, so that a client that does not read cannot pile up calls.
             ready!(send(context, is_open))?;
             while let Poll::Ready(accepted) = connection.poll_accept(context)? {
                 let Some((request, mut respond)) = accepted else {

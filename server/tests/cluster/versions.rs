@@ -189,7 +189,7 @@ fn tokens_signed_with_roots_password_hash_are_rejected_once_a_random_key_replace
         );
         assert_eq!(post(&admin, "auth/user/changepw", &body), 200);
     };
-    // Build a token for admin, who was created at auth revision 2. Sign it as earlier releases do,
+    // Build a token for admin, a user created at auth revision 2. Sign it as earlier releases do,
     // with root's password hash as the key.
     let content = [
         &2_u64.to_le_bytes()[..],
