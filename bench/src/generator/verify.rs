@@ -26,6 +26,8 @@ use crate::workload::value::{self, ValueSize};
 
 /// Target size in bytes of each range response while all keys are read back for verification.
 const PAGE_BYTES: usize = 512 * 1024;
+/// Maximum size in bytes of such a response, even if all its values have the largest size.
+const MAX_PAGE_BYTES: usize = 16 << 20;
 const EXAMPLES: usize = 16;
 
 /// The state of the store before the run.
@@ -239,6 +241,12 @@ impl Checker<'_> {
     }
 }
 
+/// Returns how many keys to read with each range request.
+fn page_keys(value_size: ValueSize) -> usize {
+    let typical = (PAGE_BYTES as f64 / value_size.mean()) as usize;
+    typical.min(MAX_PAGE_BYTES / value_size.most).clamp(1, 1000)
+}
+
 /// Visits every key of the load generator in order. Returns the store's revision at the end.
 async fn scan(
     target: TargetKind,
@@ -246,7 +254,7 @@ async fn scan(
     value_size: ValueSize,
     mut visit: impl FnMut(&KeyValue),
 ) -> Result<i64> {
-    let limit = (PAGE_BYTES / value_size.most).clamp(1, 1000) as i64;
+    let limit = page_keys(value_size) as i64;
     let mut from = KEY_PREFIX.to_vec();
     let mut admin = Admin::connect(target, endpoint).await?;
     loop {
@@ -266,6 +274,14 @@ async fn scan(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_few_long_values_do_not_shrink_the_pages_of_the_verification_to_one_key() {
+        let keys = |sizes: &str| page_keys(sizes.parse().unwrap());
+        assert_eq!(keys("256"), 1000);
+        assert_eq!(keys("1000000"), 1);
+        assert!((4..=16).contains(&keys("100-1000000")));
+    }
 
     fn stored(version: i64, mod_revision: i64, sequence: u64) -> KeyValue {
         let mut value = Vec::new();
