@@ -175,9 +175,11 @@ fn is_comment(line: &[u8]) -> bool {
     line.trim_ascii_start().starts_with(b"#")
 }
 
-/// Returns whether a cell begins with a letter. Text that is not UTF-8 counts as a word too.
+/// Returns whether a cell has a letter, and does not begin like a number. Text that is not UTF-8
+/// counts as letters.
 fn is_word(cell: &[u8]) -> bool {
-    str::from_utf8(cell).map_or(true, |text| text.starts_with(char::is_alphabetic))
+    let has_letter = str::from_utf8(cell).map_or(true, |text| text.contains(char::is_alphabetic));
+    has_letter && !matches!(cell.first(), Some(b'0'..=b'9' | b'-' | b'+'))
 }
 
 fn cell_in<'l>(cells: &[&'l [u8]], column: &Column, line: &[u8]) -> Result<&'l [u8], String> {
@@ -259,6 +261,8 @@ mod tests {
             ("key=1,size=2", "#version 2"),
             ("key=1,size=2", "## 2 requests"),
             ("key=1,size=2", "ключ,размер"),
+            ("key=1,size=2", "key,#bytes"),
+            ("key=1,size=2", "_key,(size)"),
             (
                 "key=key,size=size",
                 "# the key and size of each request\nkey,size",
