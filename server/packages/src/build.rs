@@ -106,6 +106,11 @@ impl Builder {
                 format!("CARGO_PROFILE_{}_STRIP", profile.to_uppercase()),
                 "none",
             );
+            // Cargo forgets this setting for the packages that have settings of their own.
+            for package in ["varve", "varvectl"] {
+                let setting = format!("profile.{profile}.package.{package}.strip='none'");
+                cargo.args(["--config", &setting]);
+            }
         }
         cargo.args(["--profile", profile]);
         cargo
