@@ -100,14 +100,10 @@ impl Builder {
             None => cargo.arg("build"),
         };
         // Turn off Cargo's stripping, because Zig's linker would drop the function names together
-        // with the debug information.
+        // with the debug information. Name each package, because one with settings of its own does
+        // not inherit `strip` from the profile.
         if self.zig_platform.is_some() {
-            cargo.env(
-                format!("CARGO_PROFILE_{}_STRIP", profile.to_uppercase()),
-                "none",
-            );
-            // Cargo forgets this setting for the packages that have settings of their own.
-            for package in ["varve", "varvectl"] {
+            for package in ["varve", "varve-etcd", "varvectl"] {
                 let setting = format!("profile.{profile}.package.{package}.strip='none'");
                 cargo.args(["--config", &setting]);
             }
