@@ -103,7 +103,7 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
     // Raise the log's format before writing the member file. That file has format 1, so only the
     // log's format stops earlier releases from opening the directory.
     if wal.raise_format()? && owner.has_begun {
-        tracing::info!("upgraded the log to format 4: earlier releases refuse this directory");
+        tracing::info!("upgraded the log's format: earlier releases refuse this directory");
     }
     let recorded = (owner.format, owner.has_begun, &owner.engine, &owner.wal_dir);
     if recorded != (member_file::FORMAT, true, &engine, &log_dir) {

@@ -3,7 +3,7 @@
 //! Polling saves the latency of a thread wake-up, but burns CPU time until the next input. It pays
 //! only for clients that wait for each answer from a fast disk and then send the next write.
 //! Polling stops under full load, with the slow syncs of a cloud volume, or when the client pauses
-//! (`papers/one-client.md`).
+//! (`papers/etcd-comparison.md`).
 
 use std::time::Instant;
 

@@ -279,7 +279,7 @@ settings! {
         "Tokens for clients: 'simple', or JSON Web Tokens with\n\
          'jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256,ttl=10m'.";
     Auth "auth-token-ttl" = "300",
-        "Time (in seconds) after which an unused simple token ends.",
+        "Time (in seconds) after which an unused simple token expires.",
         |config, text| config.auth_token_ttl = Duration::from_secs(positive::<u32>(text)?.into());
     Auth "bcrypt-cost" = "10",
         "Cost of hashing a password, from 4 to 31. Each step doubles the time.",
@@ -314,7 +314,7 @@ settings! {
         |config, text| config.client_memory_mib = number::<u32>(text)?.into();
     Limits "slow-snapshot-timeout" = "30s",
         "Time for which a client may read nothing of a snapshot, from 1s to 24h. After it, the\n\
-         snapshot ends if it makes the store grow or delays another one.",
+         snapshot is aborted if it makes the store grow or delays another one.",
         |config, text| config.slow_snapshot_timeout = match duration(text)? {
             time if (1..=24 * 3600).contains(&time.as_secs()) => time,
             _ => return Err(SettingError::TimeoutOutOfRange),
@@ -440,7 +440,7 @@ settings! {
         "New file for a trace of the engine's calls, without values, for `varve-bench replay`.\n\
          It is written when the trace reaches its limit, or when the node stops.";
     Storage "engine-trace-mib" = "128",
-        "Memory (in MiB) at which the trace ends. The store's keys may take half of it.",
+        "Memory (in MiB) at which recording stops. The store's keys may take half of it.",
         |config, text| config.engine_trace.max_bytes = match positive::<usize>(text)? {
             mib if mib <= MAX_TRACE_BYTES >> 20 => mib << 20,
             _ => return Err(SettingError::TooLarge { max: MAX_TRACE_BYTES >> 20 }),

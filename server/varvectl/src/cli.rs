@@ -63,7 +63,7 @@ pub(crate) enum CtlCommand {
     /// Lease related commands
     #[command(subcommand)]
     Lease(LeaseCommand),
-    /// Acquires a named lock, and holds it until a signal comes or the command has ended
+    /// Acquires a named lock, and holds it until a signal arrives or the command exits
     Lock(LockArgs),
     /// Observes and participates in leader election
     Elect(ElectArgs),

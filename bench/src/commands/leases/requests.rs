@@ -71,7 +71,7 @@ impl Script for KeepAlives {
         }
         match decode_reply::<LeaseKeepAliveResponse>(body) {
             Ok((_, reply)) if reply.ttl > 0 => Ok(()),
-            Ok((_, reply)) => Err(format!("lease {} has ended early", reply.id)),
+            Ok((_, reply)) => Err(format!("lease {} has expired early", reply.id)),
             Err(error) => Err(error.to_string()),
         }
     }
