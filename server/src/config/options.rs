@@ -145,17 +145,17 @@ settings! {
     Member "data-dir" = "${name}.varve" => data_dir: verbatim,
         "Path to the data directory.";
     Member "wal-dir" = "" => wal_dir: path,
-        "Path to the log's directory, for example on a separate disk.";
+        "Path to the write-ahead log (WAL) directory, for example on a separate disk.";
     Member "listen-client-urls" = "http://localhost:2379"
         => listen_client_urls: Url::parse_client_list,
         "List of URLs to listen on for clients (binary protocol and HTTP). unix://PATH is a socket.";
     Member "listen-client-http-urls" = "" => listen_client_http_urls: urls,
-        "List of URLs to listen on for clients that use HTTP. --listen-client-urls is then without it.";
+        "List of URLs to listen on for HTTP clients. If set, --listen-client-urls does not serve them.";
     Member "listen-peer-urls" = "http://localhost:2380" => listen_peer_urls: Url::parse_list,
         "List of URLs to listen on for other members.";
     Member "listen-metrics-urls" = "" => listen_metrics_urls: urls,
-        "List of URLs to listen on for /metrics, /health, /livez, /readyz and /version only.\n\
-         Clients cannot use up its connections.";
+        "List of URLs to listen on for /metrics, /health, /livez, /readyz and /version only. Client\n\
+         connections do not count toward their connection limit.";
     Member "socket-reuse-port" = "false" => reuse_port: boolean,
         "Listen even if another process listens on the same port (SO_REUSEPORT).";
     Member "heartbeat-interval" = "100" => heartbeat_ms: number,
@@ -173,27 +173,27 @@ settings! {
     Clustering "initial-cluster-token" = "etcd-cluster" => initial_cluster_token: verbatim,
         "Token that distinguishes clusters with the same URLs. All ids depend on it.";
     Clustering "join" = "",
-        "Where all nodes of the cluster are: dns:///HOST[:PORT], whose addresses are theirs, or a list\n\
-         of their peer URLs. All nodes have the same command line, apart from their names. A node\n\
-         without data forms the cluster, joins it, or replaces the member that lost its data.",
+        "Addresses of all nodes: dns:///HOST[:PORT], where HOST resolves to them, or a list of peer\n\
+         URLs. All nodes use the same command line, apart from their names. A node without data\n\
+         bootstraps the cluster, joins it, or replaces the member that lost its data.",
         |config, text| config.formation.parse(text)?;
     Clustering "expect" = "0",
-        "With --join, form a cluster if none runs and at least this many nodes are there.\n\
-         With 0, only join one.",
+        "With --join, bootstrap a cluster if none is running and at least this many nodes are up. 0\n\
+         only joins an existing cluster.",
         |config, text| config.formation.expect = number::<u16>(text)?.into();
     Clustering "forget-after" = "10m" => formation.forget_after: duration,
-        "With --join dns:///HOST, remove a member that is silent and no longer in DNS after this\n\
-         time. 0 to disable.";
+        "With --join dns:///HOST, remove a member that has been unreachable and absent from DNS for\n\
+         this long. 0 to disable.";
     Clustering "discovery" = "" => discovery.url: trimmed,
         "URL of a directory for this cluster in the v2 API of any running cluster, as in\n\
          http://host:2379/v2/keys/discovery/TOKEN. Members find each other there.";
     Clustering "discovery-proxy" = "" => discovery.proxy: trimmed,
         "HTTP proxy for requests to --discovery.";
     Clustering "discovery-fallback" = "exit",
-        "For etcd's configurations. If discovery fails, the node always exits.",
+        "Accepted for etcd compatibility. If discovery fails, the node always exits.",
         |_config, text| word(text, &[("exit", ()), ("proxy", ())])?;
     Clustering "proxy" = "off",
-        "For etcd's configurations. There is no proxy mode, so it must be off.",
+        "Accepted for etcd compatibility. There is no proxy mode, so it must be off.",
         |_config, text| word(text, &[("off", ())])?;
     Clustering "discovery-token" = "" => discovery.token: trimmed,
         "Name of this cluster at --discovery-endpoints.";
@@ -205,15 +205,15 @@ settings! {
     Clustering "discovery-request-timeout" = "5s" => discovery.request_timeout: duration,
         "Timeout for requests to --discovery-endpoints.";
     Clustering "discovery-keepalive-time" = "2s" => discovery.keepalive_time: duration,
-        "Ping a silent endpoint after this long.";
+        "Ping a discovery endpoint after this much inactivity.";
     Clustering "discovery-keepalive-timeout" = "6s" => discovery.keepalive_timeout: duration,
         "Close the connection if a ping stays unanswered for this long.";
     Clustering "discovery-cert" = "" => discovery.files.cert: path,
-        "Path to the certificate to show at --discovery-endpoints.";
+        "Path to the client certificate for --discovery-endpoints.";
     Clustering "discovery-key" = "" => discovery.files.key: path,
         "Path to the key of --discovery-cert.";
     Clustering "discovery-cacert" = "" => discovery.files.ca: path,
-        "Path to the CA certificates of --discovery-endpoints.";
+        "Path to the CA certificates used to verify --discovery-endpoints.";
     Clustering "discovery-user" = "" => discovery.user: verbatim,
         "User at --discovery-endpoints, with or without a password: NAME[:PASSWORD].";
     Clustering "discovery-password" = "" => discovery.password: verbatim,
@@ -222,7 +222,7 @@ settings! {
         "Do not encrypt connections to --discovery-endpoints without https://.";
     Clustering "discovery-insecure-skip-tls-verify" = "false"
         => discovery.insecure_skip_tls_verify: boolean,
-        "Accept any certificate of --discovery-endpoints.";
+        "Skip certificate verification for --discovery-endpoints.";
     Clustering "discovery-srv" = "" => discovery.srv: trimmed,
         "DNS domain whose SRV records name the members: _etcd-server-ssl._tcp for https:// URLs, and\n\
          _etcd-server._tcp for http://.";
@@ -234,8 +234,8 @@ settings! {
     Clustering "strict-reconfig-check" = "true" => strict_reconfig_check: boolean,
         "Refuse membership changes that would lose the quorum.";
     Clustering "peer-compression" = "zstd",
-        "Compression of what this member sends to the others: zstd or none. With zstd, the lengths\n\
-         on a link show how much values resemble each other, also with TLS.",
+        "Compression of outgoing peer traffic: zstd or none. With zstd, message sizes reveal how\n\
+         similar values are, even over TLS.",
         |config, text| config.peer_compression = word(text, &[("zstd", true), ("none", false)])?;
     Clustering "auto-heal" = "true" => auto_heal: boolean,
         "If this member's log or store is damaged, move the files aside and let the\n\
@@ -244,8 +244,8 @@ settings! {
         "Restart the cluster from this member's data as its only member. Keeps keys and revision\n\
          and removes all other members. Use it if the quorum is lost, with the others stopped.";
     Clustering "leader-priority" = "0" => leader_priority: number,
-        "Of members that serve the cluster equally well, the one with the highest number leads.\n\
-         Give it to the member next to most clients. It may be negative.";
+        "Among equally healthy members, the one with the highest priority becomes leader. Raise it\n\
+         on the member closest to most clients. It may be negative.";
     Clustering "max-learners" = "1" => max_learners: number,
         "Maximum number of learners that were added with `member add --learner`.";
     Clustering "initial-advertise-peer-urls" = "http://localhost:2380"
@@ -258,8 +258,8 @@ settings! {
         "List of origins whose web pages may use the HTTP API (cross-origin resource sharing),\n\
          such as https://example.com. '*' allows all, an empty value only the node's own pages.";
     Member "host-whitelist" = "local" => http.hosts: list,
-        "List of host names that HTTP requests without TLS may be for. 'local' stands for addresses\n\
-         and all names that no web page from outside can have. '*' allows all.";
+        "List of host names accepted in HTTP requests without TLS. 'local' allows IP addresses and\n\
+         all names that an external web site cannot use. '*' allows all.";
     Member "enable-grpc-gateway" = "true" => http.v3: boolean,
         "Serve etcd's JSON API under /v3.";
     Member "enable-v2" = "true" => http.v2: boolean,
@@ -268,8 +268,8 @@ settings! {
         "Version of etcd that clients see in Status, /version and the metrics. Below 3.6.0, replies\n\
          lack the fields that etcd 3.6 has added to them.";
     Member "console" = "read-only",
-        "Web console for browsers at the client URLs: 'read-only', 'read-write' to offer changes\n\
-         too, or 'off'. Permissions of users count in any case.",
+        "Web console on the client URLs: 'read-only', 'read-write' to also allow changes, or 'off'.\n\
+         User permissions always apply.",
         |config, text| config.console = word(text, &[
             ("read-only", Console::ReadOnly),
             ("read-write", Console::ReadWrite),
@@ -295,49 +295,48 @@ settings! {
     Limits "max-txn-ops" = "128" => max_txn_ops: positive,
         "Maximum number of operations permitted in a transaction.";
     Limits "max-connections" = "10000" => max_connections: positive,
-        "Maximum number of open client connections. At the limit, the oldest one without a\n\
-         request is closed, or else the new one.";
+        "Maximum number of open client connections. At the limit, the node closes the oldest one\n\
+         that uses HTTP or has sent no request yet. If there is none, it closes the new one.";
     Limits "grpc-keepalive-interval" = "1m" => keepalive_interval: duration,
-        "Silence after which the node checks whether a client's machine still answers. 0 to disable.";
+        "Idle time before the node sends TCP keepalive probes to a client. 0 to disable.";
     Limits "grpc-keepalive-timeout" = "1m" => keepalive_timeout: duration,
-        "Close the connection if it does not answer for this long.";
+        "Close a client connection if keepalive probes go unanswered for this long.";
     Limits "max-concurrent-streams" = "4294967295" => max_concurrent_streams: number,
-        "Maximum number of gRPC calls that one connection may have open. Its client waits with\n\
-         further ones. --client-memory-mib limits them too.";
+        "Maximum number of concurrent gRPC calls per connection. The client queues additional calls.\n\
+         --client-memory-mib also limits this number.";
     Limits "max-watches" = "250000" => max_watches: positive,
-        "Maximum number of open watches of this member. Further ones are refused.\n\
-         One with long keys counts once more for each KiB.";
+        "Maximum number of open watches on this member. Additional watches are rejected. Each full\n\
+         KiB of a watch's keys counts as one more watch.";
     Limits "client-memory-mib" = "0",
-        "Memory (in MiB) for the requests and replies of all clients together, beside 64 KiB for\n\
-         each connection, or 128 KiB with TLS. 0 means a quarter of the memory of the machine or\n\
-         the container.",
+        "Total memory (in MiB) for client requests and replies, in addition to 64 KiB per connection\n\
+         (128 KiB with TLS). 0 means a quarter of the machine's or container's memory.",
         |config, text| config.client_memory_mib = number::<u32>(text)?.into();
     Limits "slow-snapshot-timeout" = "30s",
-        "Time for which a client may read nothing of a snapshot, from 1s to 24h. After it, the\n\
-         snapshot is aborted if it makes the store grow or delays another one.",
+        "How long a client may stall while reading a snapshot, from 1s to 24h. After that, the\n\
+         snapshot is aborted if it makes the store grow or delays another snapshot.",
         |config, text| config.slow_snapshot_timeout = match duration(text)? {
             time if (1..=24 * 3600).contains(&time.as_secs()) => time,
             _ => return Err(SettingError::TimeoutOutOfRange),
         };
     Security "cert-file" = "" => tls.clients.files.cert: path,
-        "Path to the certificate for https:// URLs of clients, in PEM. This file and all others of\n\
-         this section are read again when they change.";
+        "Path to the PEM certificate for https:// client URLs. All files in this section are\n\
+         reloaded when they change.";
     Security "key-file" = "" => tls.clients.files.key: path,
         "Path to the key of --cert-file.";
     Security "client-cert-auth" = "false" => tls.clients.client_cert_auth: boolean,
-        "Accept only clients with a certificate from --trusted-ca-file. Concerns https:// URLs.";
+        "On https:// URLs, require a client certificate signed by a CA in --trusted-ca-file.";
     Security "trusted-ca-file" = "" => tls.clients.files.ca: path,
         "Path to the CA certificates of clients. If it is set, every client needs a certificate.";
     Security "client-crl-file" = "" => tls.clients.files.crl: path,
         "Path to the list of revoked client certificates.";
     Security "client-cert-allowed-cn" = "" => tls.clients.allowed_names: list,
-        "List of common names. The certificate of a client must have one of them.";
+        "List of allowed common names. A client certificate must have one of them.";
     Security "client-cert-allowed-hostname" = "" => tls.clients.allowed_hosts: list,
-        "List of hosts. The certificate of a client must name one of them.";
+        "List of allowed hosts. A client certificate must name one of them.";
     Security "auto-tls" = "false" => tls.clients.auto_tls: boolean,
-        "Make a certificate at each start if --cert-file is not set. Clients cannot verify it.";
+        "Generate a certificate at each start if --cert-file is not set. Clients cannot verify it.";
     Security "client-cert-file" = "" => tls.clients.client_cert: path,
-        "For etcd's configurations. Has no use, because a node opens no connections to clients.";
+        "Accepted for etcd compatibility. Unused, because a node never connects to clients.";
     Security "client-key-file" = "" => tls.clients.client_key: path,
         "Path to the key of --client-cert-file.";
     Security "peer-cert-file" = "" => tls.peers.files.cert: path,
@@ -346,21 +345,21 @@ settings! {
     Security "peer-key-file" = "" => tls.peers.files.key: path,
         "Path to the key of --peer-cert-file.";
     Security "peer-client-cert-auth" = "false" => tls.peers.client_cert_auth: boolean,
-        "Accept only members with a certificate from --peer-trusted-ca-file.";
+        "Require a peer certificate signed by a CA in --peer-trusted-ca-file.";
     Security "peer-trusted-ca-file" = "" => tls.peers.files.ca: path,
         "Path to the CA certificates of members. If it is set, every member needs a certificate.";
     Security "peer-crl-file" = "" => tls.peers.files.crl: path,
         "Path to the list of revoked member certificates.";
     Security "peer-cert-allowed-cn" = "" => tls.peers.allowed_names: list,
-        "List of common names. The certificate of a member must have one of them.";
+        "List of allowed common names. A peer certificate must have one of them.";
     Security "peer-cert-allowed-hostname" = "" => tls.peers.allowed_hosts: list,
-        "List of hosts. The certificate of a member must name one of them.";
+        "List of allowed hosts. A peer certificate must name one of them.";
     Security "peer-skip-client-san-verification" = "false" => tls.members_name_no_host: boolean,
-        "A member that connects needs no host of its peer URLs in its certificate. Each\n\
-         certificate of --peer-trusted-ca-file can then act as any member.";
+        "Do not check that a connecting member's certificate names a host of its peer URLs. Any\n\
+         certificate signed by a CA in --peer-trusted-ca-file can then act as any member.";
     Security "peer-auto-tls" = "false" => tls.peers.auto_tls: boolean,
-        "Make a certificate at each start if --peer-cert-file is not set. It encrypts, but proves\n\
-         nothing: a program that reaches the peer port can act as a member.";
+        "Generate a certificate at each start if --peer-cert-file is not set. Traffic is encrypted\n\
+         but not authenticated: any program that can reach the peer port can act as a member.";
     Security "peer-client-cert-file" = "" => tls.peers.client_cert: path,
         "Path to the certificate for connections to other members, if not --peer-cert-file.";
     Security "peer-client-key-file" = "" => tls.peers.client_key: path,
@@ -377,56 +376,56 @@ settings! {
         "Highest TLS version. Empty means the newest one.",
         |config, text| config.tls.max_version = unquoted(text).to_ascii_uppercase();
     Storage "quota-backend-bytes" = "0",
-        "Limit for keys, values and history; see --early-compaction. 0 means 2 GiB,\n\
-         a negative number no limit. The largest setting of all members counts.",
+        "Size limit for keys, values and history; see --early-compaction. 0 means 2 GiB, and a\n\
+         negative number disables the limit. The largest setting among all members applies.",
         |config, text| config.quota_bytes = match number::<i64>(text)? {
             0 => DEFAULT_QUOTA_BYTES,
             bytes => u64::try_from(bytes).unwrap_or(0),
         };
     Storage "early-compaction" = "true" => early_compaction: boolean,
-        "Compact the oldest history before its time if it fills half of the quota that live data\n\
-         leaves. If false, writes are refused instead once the quota is used up. False by default\n\
-         with --auto-compaction-retention 0.";
+        "Compact the oldest history, regardless of retention, once history fills half of the quota\n\
+         not used by live data. If false, writes are rejected when the quota is exhausted. Defaults\n\
+         to false if --auto-compaction-retention is explicitly 0.";
     Storage "auto-compaction-mode" = "periodic",
-        "What automatic compaction keeps: 'periodic' the history of a period,\n\
-         'revision' a number of revisions.",
+        "Retention mode of automatic compaction: 'periodic' keeps history for a period of time,\n\
+         'revision' keeps a number of revisions.",
         |config, text| config.compacts_by_period =
             word(text, &[("periodic", true), ("revision", false)])?;
     Storage "auto-compaction-retention" = "1h",
-        "How much history automatic compaction keeps: a period such as 30m, or a number of hours\n\
-         or revisions. 0 to disable. The default is 0 for mode 'revision', and as etcd.",
+        "How much history automatic compaction keeps: a period such as 30m, or a number of hours or\n\
+         revisions. 0 to disable. Defaults to 0 in 'revision' mode or when invoked as etcd.",
         |config, text| config.compaction_retention = match unquoted(text) {
             "" => return Err(SettingError::NoRetention),
             text => text.to_owned(),
         };
     Storage "snapshot-count" = "10000" => snapshot_count: positive,
-        "Number of applied entries after which a checkpoint of the store is due, once 10 seconds have\n\
-         passed and it is worth its writes.";
+        "Number of applied entries that triggers a checkpoint, once 10 seconds have passed and the\n\
+         WAL has grown enough to justify the checkpoint's writes.";
     Storage "checkpoint-max-log-mib" = "1024" => checkpoint_max_log_mib: positive,
-        "Most MiB of log between two checkpoints. More makes heavy writes to a large store faster,\n\
-         less makes the start after a crash faster.";
+        "Maximum WAL growth (in MiB) between checkpoints. Higher values speed up heavy writes to a\n\
+         large store; lower values shorten crash recovery.";
     Storage "wal-segment-mib" = "64",
-        "Maximum size (in MiB) of new files of the log, from 4 to 1024. A short log has files of 8.\n\
-         Smaller ones save space, but need more open files, and heavy writes may wait for them.",
+        "Maximum size (in MiB) of new WAL segments, from 4 to 1024. By default, they start at 8 MiB.\n\
+         Smaller segments save space, but need more open files and may stall heavy writes.",
         |config, text| config.wal_segment_mib = match number(text)? {
             mib @ 4..=1024 => mib,
             _ => return Err(SettingError::OutOfRange { min: 4, max: 1024 }),
         };
     Storage "memory-mlock" = "false" => memory_mlock: boolean,
-        "Keep the whole store in memory, so that the kernel cannot evict its pages. The store must\n\
-         fit into the memory, and into the limit `ulimit -l`.";
+        "Lock the whole store in memory, so that the kernel cannot evict its pages. The store must\n\
+         fit in RAM and within `ulimit -l`.";
     Storage "snapshot-catchup-entries" = "5000" => snapshot_catchup_entries: number,
         "Number of log entries kept for slow followers after a checkpoint, up to 256 MiB,\n\
          or 16 MiB in a cluster of one member.";
     Storage "snapshot-rate-limit-mib" = "0",
-        "Maximum rate (in MiB per second) of all snapshots to other members together.\n\
-         It counts bytes before compression. 0 means no limit.",
+        "Maximum combined rate (in MiB per second) of snapshots sent to other members, measured\n\
+         before compression. 0 means no limit.",
         |config, text| config.snapshot_rate_limit_mib = number::<u32>(text)?.into();
     Storage "experimental-initial-corrupt-check" = "false" => initial_corrupt_check: boolean,
         "Verify the whole store and log before serving. A damaged store is not served.";
     Storage "feature-gates" = "",
-        "For etcd's configurations. InitialCorruptCheck=true is --experimental-initial-corrupt-check.\n\
-         Other features of etcd are accepted and change nothing.",
+        "etcd's feature gates. InitialCorruptCheck=true enables\n\
+         --experimental-initial-corrupt-check. The others are accepted and have no effect.",
         |config, text| if let Some(is_on) = etcd::corrupt_check_gate(text)? {
             config.initial_corrupt_check = is_on;
         };
@@ -440,13 +439,13 @@ settings! {
         "New file for a trace of the engine's calls, without values, for `varve-bench replay`.\n\
          It is written when the trace reaches its limit, or when the node stops.";
     Storage "engine-trace-mib" = "128",
-        "Memory (in MiB) at which recording stops. The store's keys may take half of it.",
+        "Memory limit (in MiB) at which tracing stops. Existing keys may take up to half of it.",
         |config, text| config.engine_trace.max_bytes = match positive::<usize>(text)? {
             mib if mib <= MAX_TRACE_BYTES >> 20 => mib << 20,
             _ => return Err(SettingError::TooLarge { max: MAX_TRACE_BYTES >> 20 }),
         };
     Storage "engine-trace-hide-keys" = "false" => engine_trace.hides_keys: boolean,
-        "Hide the text of the keys in the trace. Their lengths, order and most common prefixes stay.";
+        "Obfuscate keys in the trace, preserving lengths, order and most shared prefixes.";
     Storage "disk" = "auto",
         "Disk access: uring (io_uring, or psync if the system forbids it),\n\
          psync (pwrite and fdatasync), or auto (psync for short writes, uring for others).",
@@ -456,16 +455,16 @@ settings! {
     Storage "unsafe-no-fsync" = "false" => unsafe_no_fsync: boolean,
         "Do not wait until writes are on the disk. Only for tests: a power loss destroys the data.";
     Storage "value-compression" = "delta",
-        "How new values are stored: delta (as their difference from a similar value, and with a\n\
-         compressed log), lz4 (each value of 1 KiB and more alone), or none.\n\
-         Existing values stay readable, and members may differ.",
+        "Compression of new values: delta (stores the difference from a similar value, and also\n\
+         compresses the WAL), lz4 (compresses each value of 1 KiB or more separately), or none.\n\
+         Existing values stay readable, and members may use different settings.",
         |config, text| (config.value_deltas, config.value_compression) = word(text, &[
             ("delta", (true, Compression::None)), ("lz4", (false, Compression::Lz4)), ("none", (false, Compression::None)),
         ])?;
     Storage "scrub-interval" = "24h" => scrub_interval: duration,
-        "Time in which the node verifies all its files once in the background. 0 to disable.";
+        "Period over which the background scrub verifies all of the node's files. 0 to disable.";
     Process "workers" = "2" => workers: positive,
-        "Number of threads that serve sockets.";
+        "Number of network I/O threads.";
     Process "watch-progress-notify-interval" = "10m",
         "Interval between progress notifications of an idle watch.",
         |config, text| config.watch_progress_interval = match duration(text)? {
@@ -489,23 +488,23 @@ settings! {
                 word(text, &levels).map_err(|_| SettingError::UnknownLevel(text.to_owned()))?;
         };
     Process "logger" = "zap",
-        "zap or capnslog. Under the name etcd, giving zap makes 'json' the default of --log-format.",
+        "zap or capnslog. When invoked as etcd, an explicit zap makes --log-format default to 'json'.",
         |config, text| config.is_zap = word(text, &[("zap", true), ("capnslog", false)])?;
     Process "log-format" = "console",
-        "Format of the log: 'console' for people, or 'json' with the fields of etcd's log.",
+        "Log format: 'console' (human-readable), or 'json' with the same fields as etcd.",
         |config, text| config.log.is_json = word(text, &[("console", false), ("json", true)])?;
     Process "log-outputs" = "default" => log.outputs: Output::parse_list,
-        "List of outputs of the log: stderr (the default), stdout, systemd/journal, and files.";
+        "List of log outputs: stderr (the default), stdout, systemd/journal, or file paths.";
     Process "enable-log-rotation" = "false" => log.rotates: boolean,
-        "Continue the log in a new file when the one in --log-outputs is full.";
+        "Rotate the log file in --log-outputs when it reaches its maximum size.";
     Process "log-rotation-config-json" = "{\"maxsize\": 100}"
         => log.rotation: RotationOptions::parse,
-        "When a log file is full (maxsize in MiB), and which older ones stay: maxage (in days),\n\
-         maxbackups, localtime and compress. 0 means all.";
+        "Log rotation settings: maxsize (in MiB), maxage (in days), maxbackups, localtime and\n\
+         compress. For maxage and maxbackups, 0 means no limit.";
     Process "warning-unary-request-duration" = "300ms" => slow_request: duration,
-        "Log requests that take longer, with the time of each stage. 0s to disable.";
+        "Log requests that take longer than this, with the time of each stage. 0s to disable.";
     Process "warning-apply-duration" = "100ms" => slow_apply: duration,
-        "Log when applying a batch of writes takes longer. 0s to disable.";
+        "Log batches of writes that take longer than this to apply. 0s to disable.";
     Process "metrics" = "basic",
         "'extensive' adds histograms of how long each kind of request takes.",
         |config, text| config.extensive_metrics =
@@ -515,10 +514,10 @@ settings! {
     Process "audit-log-writes" = "false" => audit.writes: boolean,
         "Also record every write. Values are left out.";
     Process "audit-log-size-mib" = "100",
-        "Size at which the audit log continues in a new file.",
+        "Size (in MiB) at which the audit log is rotated.",
         |config, text| config.audit.file_bytes = u64::from(positive::<u32>(text)?) << 20;
     Process "audit-log-files" = "10" => audit.old_files: positive,
-        "Number of older files of the audit log that are kept.";
+        "Number of rotated audit log files to keep.";
 }
 
 /// Parses a list of client URLs. The list may be empty.

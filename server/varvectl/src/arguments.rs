@@ -25,7 +25,7 @@ switches! {
         count_only,
         /// Only write values when using the "simple" output format
         print_value_only,
-        /// No effect: replies of any length arrive in parts
+        /// No effect: replies of any size are already streamed
         stream,
     } {
         /// Linearizable(l) or Serializable(s)
@@ -43,7 +43,7 @@ switches! {
         /// Read the keys as of this revision; 0 for the newest
         #[arg(long, default_value = "0", value_parser = parse_int, allow_hyphen_values = true)]
         pub(crate) rev: i64,
-        /// Read the past: a time such as 2026-12-24T18:00:00Z, or -10m for ten minutes ago
+        /// Read the keys as of a time, such as 2026-12-24T18:00:00Z, or -10m for ten minutes ago
         #[arg(long, value_parser = parse_time, allow_hyphen_values = true, value_name = "TIME")]
         pub(crate) at: Option<i64>,
         /// Minimum create revision
@@ -159,7 +159,7 @@ pub(crate) struct WatchArgs {
 pub(crate) enum LeaseCommand {
     /// Creates leases
     Grant {
-        /// Seconds that the lease lives without being renewed
+        /// Seconds until the lease expires unless it is renewed
         #[arg(value_name = "TTL", allow_negative_numbers = true)]
         args: Vec<String>,
     },
@@ -301,7 +301,8 @@ pub(crate) enum MemberCommand {
     Promote(MemberIdArgs),
     /// Lists all members in the cluster
     List(MemberListArgs),
-    /// Lets all other members leave the cluster when they are stopped within 10 minutes; takes peer URLs as endpoints
+    /// Makes all but the named members leave the cluster if stopped within 10 minutes; takes peer
+    /// URLs as endpoints
     Keep(MemberKeepArgs),
 }
 
@@ -319,8 +320,8 @@ pub(crate) struct MemberKeepArgs {
 /// Arguments of `member add`.
 #[derive(Debug, Default, Args)]
 pub(crate) struct MemberAddArgs {
-    /// The new member stays a raft learner until `member promote`; otherwise it gets its vote
-    /// when it has caught up
+    /// The new member stays a raft learner until `member promote`; otherwise it is promoted once it
+    /// has caught up
     #[arg(long, switch = false)]
     pub(crate) learner: bool,
     /// Comma separated peer URLs for the new member
@@ -353,7 +354,7 @@ pub(crate) struct MemberIdArgs {
 /// Arguments of `move-leader`.
 #[derive(Debug, Args)]
 pub(crate) struct MoveLeaderArgs {
-    /// Id in hex of the new leader
+    /// The new leader's id in hex
     #[arg(value_name = "TRANSFEREE_ID")]
     pub(crate) args: Vec<String>,
 }
@@ -372,7 +373,7 @@ pub(crate) struct MemberListArgs {
 pub(crate) enum SnapshotCommand {
     /// Stores a snapshot of one node to a given file or pipe
     Save(SnapshotSaveArgs),
-    /// Saves all changes of a cluster to a directory, until it is stopped
+    /// Continuously backs up a cluster to a directory until interrupted
     Follow(FollowArgs),
     /// Gets status of a given snapshot file, or of the directory of `follow`
     Status(SnapshotFileArgs),
@@ -424,12 +425,12 @@ switches! {
         /// Path to the data directory [default: NAME.varve]
         #[arg(long)]
         pub(crate) data_dir: Option<OsString>,
-        /// Path to the directory of the log, if the node has a --wal-dir
+        /// Path to the WAL directory, if the node uses --wal-dir
         #[arg(long)]
         pub(crate) wal_dir: Option<OsString>,
         /// How much to increase the revision, so that clients never see an old revision
         /// with new contents; 0 keeps the revision and history of the snapshot
-        /// [default: 1000000000, or the multiple of it that passes all revisions in a directory]
+        /// [default: 1000000000, or a multiple that skips all revisions in a backup directory]
         #[arg(long, value_parser = parse_int, allow_hyphen_values = true)]
         pub(crate) bump_revision: Option<i64>,
         /// Mark the new revision as compacted, so that watches from older revisions fail
@@ -446,7 +447,7 @@ switches! {
         /// -10m
         #[arg(long, value_parser = parse_time, allow_hyphen_values = true, value_name = "TIME")]
         pub(crate) at: Option<i64>,
-        /// From a directory, restore this revision
+        /// From a backup directory, restore this revision
         #[arg(long, value_parser = parse_int, conflicts_with = "at")]
         pub(crate) rev: Option<i64>,
         /// Id of the backup lineage to restore, if the directory has several (see `snapshot status`)

@@ -73,16 +73,16 @@ pub(crate) enum CtlCommand {
     /// Alarm related commands
     #[command(subcommand)]
     Alarm(AlarmCommand),
-    /// Returns the members' free space to the file system while they serve
+    /// Returns the members' free space to the file system without downtime
     Defrag(DefragArgs),
     /// Prints the number of keys and bytes under a prefix, by path component
     Space(SpaceArgs),
-    /// Shows members, load, space and changes of the cluster, and renews them until q is pressed
+    /// Shows the cluster's members, load, space usage and changes, refreshing until q is pressed
     Top(TopArgs),
     /// Membership related commands
     #[command(subcommand)]
     Member(MemberCommand),
-    /// Shows the cluster version, or holds it back so that members can go back after an upgrade
+    /// Shows the cluster version, or pins it so that an upgrade can be rolled back
     ClusterVersion(ClusterVersionArgs),
     /// Transfers leadership to another node in the cluster
     MoveLeader(MoveLeaderArgs),

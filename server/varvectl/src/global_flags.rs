@@ -31,13 +31,13 @@ pub(crate) struct Global {
     /// Print byte strings as hex encoded strings
     #[arg(long, global = true, optional_switch())]
     pub(crate) hex: Option<bool>,
-    /// Timeout for a command, including retries [default: 8s, as etcdctl 5s]
+    /// Timeout for a command, including retries [default: 8s, or 5s when invoked as etcdctl]
     #[arg(long, global = true, value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) command_timeout: Option<Duration>,
     /// Timeout for connecting to one node [default: 2s]
     #[arg(long, global = true, value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) dial_timeout: Option<Duration>,
-    /// Ping a silent node after this long [default: 2s]
+    /// Ping a node after this much inactivity [default: 2s]
     #[arg(long, global = true, value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) keepalive_time: Option<Duration>,
     /// Close the connection if a ping stays unanswered for this long [default: 6s]
@@ -45,19 +45,19 @@ pub(crate) struct Global {
     pub(crate) keepalive_timeout: Option<Duration>,
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
-    /// The user, with or without a password. A missing one is asked for
+    /// User name and optional password; prompts if the password is omitted
     #[arg(long, global = true, value_name = "NAME[:PASSWORD]")]
     pub(crate) user: Option<String>,
     /// Password of the user, if --user does not include it
     #[arg(long, global = true)]
     pub(crate) password: Option<String>,
-    /// Token that logs the user in, instead of --user and --password
+    /// Token to authenticate with, instead of --user and --password
     #[arg(long, global = true, value_name = "TOKEN")]
     pub(crate) auth_jwt_token: Option<String>,
-    /// Longest request in bytes; 0 for the default of 512 MiB
+    /// Maximum request size in bytes; 0 for the default of 512 MiB
     #[arg(long, global = true, value_name = "BYTES")]
     pub(crate) max_request_bytes: Option<usize>,
-    /// No effect: replies of any length arrive in parts (for scripts written for etcdctl)
+    /// No effect: replies of any size are already streamed (for scripts written for etcdctl)
     #[arg(long, global = true, hide = true)]
     max_recv_bytes: Option<usize>,
     /// No effect: no command waits for the lock of a file (for scripts written for etcdutl)

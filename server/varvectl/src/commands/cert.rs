@@ -43,8 +43,8 @@ enum CertCommand {
     Ca,
     /// Creates certificates for members, which serve clients and connect to other members
     Member {
-        /// The member's name, and the host names and addresses that others use for it. Without
-        /// hosts, the name is the host
+        /// The member's name, and the host names and addresses that others use for it. The host
+        /// defaults to the name
         #[arg(value_name = "NAME[=HOST,...]", required = true)]
         members: Vec<String>,
     },
@@ -53,9 +53,9 @@ enum CertCommand {
         #[arg(value_name = "USER", required = true)]
         users: Vec<String>,
     },
-    /// Adds certificates to the list of revoked ones, crl.pem
+    /// Adds certificates to the revocation list, crl.pem
     Revoke {
-        /// The certificates' files
+        /// The certificate files
         #[arg(value_name = "FILE", required = true)]
         certificates: Vec<PathBuf>,
     },

@@ -17,13 +17,13 @@ pub(crate) struct ClusterVersionArgs {
 
 #[derive(Debug, Subcommand)]
 enum VersionAction {
-    /// Keeps the version from rising, so that members can go back after an upgrade
+    /// Pins the cluster version, so that an upgrade can be rolled back
     Hold {
-        /// The highest version to allow; without it, the present one
+        /// The highest version to allow; defaults to the current one
         #[arg(value_parser = clap::value_parser!(u8).range(1..))]
         version: Option<u8>,
     },
-    /// Lets the version rise as soon as all members can follow; this cannot be undone
+    /// Lets the version advance once all members support a newer one; this cannot be undone
     Release,
 }
 

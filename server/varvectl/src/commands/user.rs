@@ -32,7 +32,7 @@ pub(crate) enum UserCommand {
 /// The source of a new password.
 #[derive(Debug, Default, Args)]
 struct NewPassword {
-    /// Ask twice for the password. With --interactive=false it is a line of standard input
+    /// Prompt twice for the password. If false, read it as one line from standard input
     #[arg(long, switch = true)]
     interactive: bool,
 }
@@ -50,7 +50,7 @@ impl NewPassword {
 switches! {
     /// Arguments of `user add`.
     UserAddArgs {
-        /// Create a user without password, whom only a certificate identifies
+        /// Create a user without a password (certificate authentication only)
         no_password,
     } {
         /// Supply password from the command line flag
@@ -58,7 +58,7 @@ switches! {
         new_user_password: String,
         #[command(flatten)]
         password: NewPassword,
-        /// The name. A password may follow, with a colon between them
+        /// The user name, optionally followed by a colon and the password
         #[arg(value_name = "NAME[:PASSWORD]")]
         args: Vec<String>,
     }

@@ -74,7 +74,7 @@ pub(super) struct Global {
     /// Verify certificates of HTTPS-enabled servers using this CA bundle
     #[arg(long, global = true, value_parser = path(), value_name = "FILE")]
     pub(super) ca_file: Option<PathBuf>,
-    /// User name, with or without a password. A missing one is asked for
+    /// User name and optional password; prompts if the password is omitted
     #[arg(short, long, global = true, value_name = "NAME[:PASSWORD]")]
     pub(super) username: Option<String>,
     /// Connection timeout per request
@@ -118,7 +118,7 @@ pub(super) enum OldCommand {
     /// Add, remove, update and list members
     #[command(subcommand)]
     Member(MemberCommand),
-    /// Enable or disable the check of users
+    /// Enable or disable authentication
     #[command(subcommand)]
     Auth(AuthCommand),
     /// Add, remove and change users
@@ -137,7 +137,7 @@ pub(super) struct BackupArgs {
     /// Path to the backup, which must not exist
     #[arg(long)]
     pub(super) backup_dir: Option<PathBuf>,
-    /// Path to the log of the backup, if it is not to be in the backup's directory
+    /// Path to the backup's WAL directory, if it is outside --backup-dir
     #[arg(long)]
     pub(super) backup_wal_dir: Option<OsString>,
     /// No effect: the node knows the directory of its log
@@ -340,7 +340,7 @@ pub(super) enum RoleCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct PathArgs {
-    /// Path that the role may access. It stands for all keys that begin with it if it ends with *
+    /// Path that the role may access. A trailing * matches all keys with that prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(super) path: String,
     /// Read-only access

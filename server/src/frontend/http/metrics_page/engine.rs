@@ -30,30 +30,32 @@ pub(super) fn storage(page: &mut Page, service: &Service) {
     };
     metrics! { page:
         gauge "etcd_mvcc_db_total_size_in_bytes" = size,
-            "Size of the database's file in bytes, or the used part of the quota if that is more.";
-        gauge "etcd_debugging_mvcc_db_total_size_in_bytes" = size, "The same under its older name.";
+            "Size of the database file in bytes, or the quota usage if that is larger.";
+        gauge "etcd_debugging_mvcc_db_total_size_in_bytes" = size,
+            "Older name of etcd_mvcc_db_total_size_in_bytes.";
         gauge "etcd_mvcc_db_total_size_in_use_in_bytes" = stats.used_bytes.max(least),
             "Total size of the underlying database logically in use in bytes.";
         gauge "varve_store_file_bytes" = stats.file_bytes, "Size of the store's file.";
         gauge "varve_store_dead_bytes" = values.dead_bytes,
-            "Bytes of replaced and deleted values that wait for the sweep.";
+            "Bytes of overwritten and deleted values awaiting garbage collection.";
         counter "varve_store_moved_bytes_total" = values.moved_bytes,
-            "Bytes of values that the sweep or a vacuum has stored again.";
+            "Bytes of values rewritten by garbage collection or a vacuum.";
         counter "varve_store_updates_in_place_total" = values.updates_in_place,
-            "Puts that copied no leaf.";
+            "Puts applied in place, without copying a leaf page.";
         counter "varve_store_deltas_total" = values.deltas,
             "Values that were stored as their difference from a base.";
-        gauge "varve_store_base_bytes" = values.base_bytes, "Stored bytes of the bases of all deltas.";
+        gauge "varve_store_base_bytes" = values.base_bytes,
+            "Stored bytes of delta compression bases.";
         counter "varve_store_removed_bases_total" = values.removed_bases,
             "Bases that were removed, because no value needed them.";
         gauge "etcd_server_quota_backend_bytes" = quota,
             "Current backend storage quota size in bytes. -1 for none.";
         gauge "varve_quota_used_bytes" = in_use,
-            "Bytes that count for the quota: keys, values and history. Equal on all members.";
+            "Bytes that count toward the quota: keys, values and history. Equal on all members.";
         gauge "varve_quota_live_bytes" = service.node.view().live_bytes(),
-            "The same without history.";
+            "Bytes that count toward the quota, excluding history.";
         counter "varve_early_compactions_total" = service.node.metrics().early_compactions,
-            "How often history was compacted before its time, to stay within the quota.";
+            "Compactions that ran early to keep history within the quota.";
         gauge "varve_quota_seconds_left" = left,
             "Seconds until the quota is used up, at the rate of the last 5 minutes.";
         gauge "etcd_mvcc_db_open_read_transactions" = stats.readers,
@@ -62,35 +64,36 @@ pub(super) fn storage(page: &mut Page, service: &Service) {
         gauge "varve_store_oldest_reader_states" = stats.oldest_reader_states,
             "How many published states the oldest open reader is behind the newest.";
         gauge "varve_store_pinned_bytes" = stats.pinned_bytes,
-            "Bytes that cannot be reused before readers close.";
+            "Bytes that cannot be reused until readers close.";
         gauge "varve_store_checkpoint_pending_bytes" = stats.checkpoint_bytes,
             "Bytes that cannot be reused before the next checkpoint.";
         gauge "varve_store_vacuum_in_progress" = backend.vacuums(),
             "1 while free space is returned to the file system, 0 otherwise.";
         gauge "varve_disk_info" = info(format!("disk=\"{disk}\",fallback=\"{fallback}\"")),
-            "The disk access in use. fallback is 1 if the system forbids the configured one.";
+            "The disk I/O method in use. fallback is 1 if the system forbids the configured one.";
     }
 }
 
 pub(super) fn log(page: &mut Page, service: &Service) {
     let stats = service.node.wal_stats();
     metrics! { page:
-        counter "varve_wal_syncs_total" = stats.syncs, "Synced writes of the log.";
+        counter "varve_wal_syncs_total" = stats.syncs, "Synced WAL writes.";
         histogram "etcd_disk_wal_fsync_duration_seconds" = Powers(vec![&stats.sync_us], 1e-6),
             "The latency distributions of fsync called by WAL.";
         histogram "etcd_disk_wal_write_duration_seconds" = Powers(vec![&stats.sync_us], 1e-6),
-            "The latency distributions of write called by WAL: the same, as it is one operation.";
+            "The latency distributions of write called by WAL. Same as fsync: they are one \
+             operation.";
         histogram "varve_wal_batch_records" = Powers(vec![&stats.batch_records], 1.0),
             "Records per group commit.";
         histogram "varve_wal_batch_bytes" = Powers(vec![&stats.batch_bytes], 1.0),
             "Bytes per group commit.";
         counter "varve_wal_saved_bytes_total" = service.node.metrics().log_saved_bytes,
-            "Bytes that compression has kept out of the log.";
-        gauge "varve_wal_segments" = stats.segments, "Segments of the log.";
+            "WAL bytes saved by compression.";
+        gauge "varve_wal_segments" = stats.segments, "Number of WAL segments.";
         counter "etcd_disk_wal_write_bytes_total" = stats.end_lsn,
             "Total number of bytes written in WAL.";
         gauge "varve_wal_latched" = stats.latched,
-            "1 if a disk error has stopped the log, 0 otherwise.";
+            "1 if a disk error has stopped the WAL, 0 otherwise.";
     }
 }
 
@@ -171,7 +174,7 @@ pub(super) fn maintenance(page: &mut Page, service: &Service) {
             "Bucketed histogram of db compaction pause duration.";
         histogram "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds" =
             Milliseconds(&replica.compaction_pause),
-            "The same, as the index is compacted in the same steps.";
+            "Same as the db compaction pause duration: both are compacted in the same steps.";
         histogram "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds" =
             Milliseconds(&replica.compaction_duration),
             "Bucketed histogram of db compaction total duration.";
@@ -205,7 +208,7 @@ pub(super) fn scrub(page: &mut Page, service: &Service) {
     let places = service.node.known_damage().places.max(is_damaged.into());
     metrics! { page:
         gauge "varve_damaged_places" = places,
-            "Damaged pages of the store and damaged groups of the log.";
+            "Damaged store pages and WAL record groups.";
     }
     let Some(stats) = service.node.scrub_stats() else {
         return;
@@ -218,12 +221,12 @@ pub(super) fn scrub(page: &mut Page, service: &Service) {
     let age = since.elapsed().unwrap_or_default().as_secs();
     metrics! { page:
         counter "varve_scrub_passes_total" = stats.passes,
-            "Complete passes of the scrub since the start.";
+            "Scrub passes completed since startup.";
         counter "varve_scrub_read_bytes_total" = stats.read_bytes, "Bytes that the scrub has read.";
         counter "varve_scrub_errors_total" = stats.errors,
-            "Damaged places found by the scrub. Each pass counts them again.";
+            "Damaged locations found by the scrub. Each pass counts them again.";
         gauge "varve_scrub_progress_ratio" = progress.min(0.99),
-            "Completed part of the current scrub pass.";
+            "Completed fraction of the current scrub pass.";
         gauge "varve_scrub_last_pass_age_seconds" = age,
             "Time since the scrub last completed a pass, or since the start if it never has.";
     }

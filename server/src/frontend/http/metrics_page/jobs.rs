@@ -30,12 +30,12 @@ pub(super) fn jobs(page: &mut Page, service: &Service) {
     metrics! { page:
         gauge "varve_job_last_completion_timestamp_seconds" =
             each(&jobs, |(name, job)| (label(name), job.completed().map_or(0, unix_seconds))),
-            "When a background job has last completed, or 0 if it has not.";
+            "Unix time at which a background job last completed, or 0 if it never has.";
         gauge "varve_job_overdue_seconds" =
             each(&jobs, |(name, job)| (label(name), job.overdue().as_secs())),
             "Time since a background job should have completed, or 0 if it is on time or has no work.";
         gauge "varve_certificate_expiry_timestamp_seconds" = certificates,
-            "When the certificate that a port uses expires. With of='authority', when its CA does.";
+            "Expiry time of a port's certificate, or of its CA with of='authority'.";
     }
 }
 

@@ -65,12 +65,12 @@ fn requests(page: &mut Page, service: &Service) {
             each(Kind::ALL, |it| (label(it), metrics.latency(it))),
             "Time from the arrival of a request to its reply, by kind.";
         counter "varve_audit_lines_dropped_total" = service.audit.as_ref().map(|it| it.dropped()),
-            "Lines that are missing in the audit log, because its file was too slow or full.";
+            "Audit log lines dropped because the disk was too slow or full.";
         gauge "varve_client_memory_bytes" = used,
             "Memory that client connections hold for large requests and replies.";
         gauge "varve_client_memory_limit_bytes" = limit,
             "Limit of varve_client_memory_bytes, which is half of --client-memory-mib.";
         counter "varve_client_memory_refusals_total" = metrics.memory_refusals,
-            "Requests refused and connections closed at that limit.";
+            "Requests rejected and connections closed at the client memory limit.";
     }
 }

@@ -56,7 +56,7 @@ pub(super) fn peers(page: &mut Page, service: &Service) {
         counter "varve_peer_sent_bytes_total" = all.total(|peer| &peer.sent_bytes),
             "Bytes sent to other members.";
         counter "varve_peer_saved_bytes_total" = service.metrics.peer_saved_bytes,
-            "Bytes that compression has kept off the links to other members.";
+            "Bytes of peer traffic saved by compression.";
         counter "varve_peer_send_failures_total" = all.total(|peer| &peer.send_failures),
             "Messages to other members that were dropped.";
     }

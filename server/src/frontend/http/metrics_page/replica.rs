@@ -59,7 +59,7 @@ pub(super) fn raft(page: &mut Page, service: &Service) {
         gauge "etcd_server_is_learner" = status.is_learner,
             "Whether or not this member is a learner. 1 if is, 0 otherwise.";
         gauge "varve_damaged_file_sets" = service.lifecycle.damaged_sets,
-            "Sets of damaged files in the data directory at the start.";
+            "Sets of damaged files in the data directory at startup.";
         counter "etcd_server_leader_changes_seen_total" = metrics.leader_changes,
             "The number of leader changes seen.";
         gauge "etcd_server_proposals_committed_total" = metrics.committed_index,
@@ -84,34 +84,35 @@ pub(super) fn raft(page: &mut Page, service: &Service) {
         counter "varve_state_checks_total" = metrics.state_checks,
             "Comparisons of the members' states that this member started as leader.";
         counter "varve_state_mismatches_total" = metrics.state_mismatches,
-            "Comparisons that found different states.";
+            "State hash mismatches found. One comparison can count once per peer reply.";
         gauge "varve_alarms" = service.node.members().alarms().count(), "Active alarms.";
         gauge "varve_raft_term" = status.term, "The Raft term.";
         counter "varve_raft_read_rounds_total" = metrics.read_rounds,
             "Rounds of ReadIndex. One round serves all reads that wait for it.";
         counter "varve_raft_quick_reads_total" = metrics.quick_reads,
-            "Rounds of followers that this leader answered without a round of heartbeats.";
+            "Follower ReadIndex requests that this leader answered without a heartbeat round.";
         counter "varve_raft_early_commits_total" = metrics.early_commits,
-            "Times that this follower found entries committed before the leader said so.";
+            "Times this follower inferred a commit before the leader announced it.";
         counter "varve_raft_proposals_repeated_total" = metrics.proposals_repeated,
-            "Proposals that were lost with a leader, and that this member sent to the next.";
+            "Proposals lost in a leader change that this member resent to the new leader.";
         counter "varve_raft_quick_elections_total" = metrics.quick_elections,
-            "Times that this member saw the leader's process go down, and waited for no timeout.";
+            "Times this member saw the leader's process go down and skipped the election timeout.";
         counter "varve_raft_hand_overs_total" = metrics.hand_overs,
-            "Times that this member offered leadership to a better one. Its log says why.";
+            "Leadership transfers to a better-suited member that this one started. Its log says \
+             why.";
         gauge "varve_raft_isolated" = metrics.is_isolated,
-            "1 if this member reaches no leader and no quorum, 0 otherwise. Such a member refuses requests.";
+            "1 if this member can reach neither a leader nor a quorum and rejects requests, 0 \
+             otherwise.";
         counter "varve_apply_batches_total" = metrics.batches_applied,
             "Batches applied and published.";
         counter "varve_apply_commands_total" = metrics.commands_applied, "Client commands applied.";
         gauge "varve_disk_stuck" = metrics.is_disk_stuck,
-            "1 if writes of the log do not complete, 0 otherwise. Such a member refuses requests.";
+            "1 if WAL writes are stalled and this member rejects requests, 0 otherwise.";
         gauge "varve_disk_full" = service.node.lacks_space(),
-            "1 if the log or the store waits for disk space, 0 otherwise. Such a member refuses \
-             writes.";
+            "1 if the WAL or the store is out of disk space and writes are rejected, 0 otherwise.";
         counter "varve_disk_stalls_total" = metrics.disk_stalls, "How often the disk got stuck.";
         gauge "varve_wal_waiting_milliseconds" = metrics.log_waits_ms,
-            "Time since a pending write of the log last completed.";
+            "How long WAL writes have been pending without any completing. 0 if none is pending.";
         counter "varve_snapshots_sent_total" = metrics.snapshots_sent,
             "Snapshots sent to other members.";
         counter "varve_snapshots_failed_total" = metrics.snapshots_failed,
@@ -140,7 +141,7 @@ pub(super) fn durations(page: &mut Page, service: &Service) {
         histogram "etcd_server_apply_duration_seconds" = writes,
             "Time to apply each write, by its operation.";
         histogram "etcd_server_range_duration_seconds" = ranges,
-            "The latency distributions of ranges, without those of a single key.";
+            "The latency distributions of range requests, excluding single-key reads.";
     }
 }
 
@@ -159,8 +160,8 @@ pub(super) fn availability(
         gauge "etcd_server_has_leader" = is_led,
             "Whether or not a leader exists. 1 is existence, 0 is not.";
         gauge "varve_healing" = vec![(labels.unwrap_or_default(), damaged.is_some())],
-            "1 if this member replaces a damaged one and has no vote yet. The label damaged_id names \
-             the damaged member. waits_for is 'replacement' until the cluster has replaced it, then \
-             'catch-up'.";
+            "1 if this member is replacing a damaged one and cannot vote yet. The label damaged_id \
+             names the damaged member. waits_for is 'replacement' until the cluster has replaced \
+             it, then 'catch-up'.";
     }
 }

@@ -10,7 +10,7 @@ pub(super) fn counters(page: &mut Page, metrics: &Metrics) {
         counter "varve_proposals_total" = metrics.proposals,
             "Batches of writes proposed by connections.";
         counter "varve_proposed_commands_total" = metrics.proposed_commands,
-            "Writes in these batches.";
+            "Writes in proposed batches.";
         counter "varve_read_batches_total" = metrics.read_batches,
             "Batches of linearizable reads from connections.";
         counter "etcd_network_client_grpc_received_bytes_total" = metrics.received_bytes,
@@ -22,8 +22,8 @@ pub(super) fn counters(page: &mut Page, metrics: &Metrics) {
         counter "varve_connections_refused_total" = metrics.connections_refused,
             "Client connections closed because of --max-connections.";
         counter "varve_connections_stalled_total" = metrics.stalled,
-            "Client connections closed because memory was scarce, and the client neither read a \
-             large reply nor finished a large request.";
+            "Client connections closed under memory pressure because the client stalled while \
+             reading a large reply or sending a large request.";
         counter "varve_requests_malformed_total" = metrics.malformed,
             "Malformed frames and requests.";
         gauge "etcd_debugging_mvcc_watch_stream_total" = metrics.watch_streams,
@@ -31,9 +31,9 @@ pub(super) fn counters(page: &mut Page, metrics: &Metrics) {
         counter "etcd_debugging_mvcc_events_total" = metrics.events_sent,
             "Total number of events sent by this member.";
         counter "varve_watch_store_reads_total" = metrics.watch_store_reads,
-            "Reads of the store for watches that were behind.";
+            "Store reads for lagging watches.";
         counter "varve_cold_reads_total" = metrics.cold_reads,
-            "Gets that waited for the disk beside the socket threads.";
+            "Gets whose value was read from disk on a separate thread.";
         counter "etcd_debugging_lease_renewed_total" = metrics.leases_renewed,
             "The number of renewed leases seen by this member.";
         counter "varve_slow_requests_total" = metrics.slow_requests,

@@ -58,7 +58,7 @@ pub(crate) struct FollowArgs {
     /// Remove a full snapshot and its increments once the last of them is older than this; 0 keeps all
     #[arg(long, default_value = "24h", value_parser = parse_duration)]
     retention: Duration,
-    /// Keep the time of the newest saved state in this file, for Prometheus' node exporter
+    /// Write the time of the newest saved state to this file, for Prometheus' node exporter
     #[arg(long, value_name = "FILE.prom")]
     metrics_file: Option<PathBuf>,
     /// The directory of the backup

@@ -92,22 +92,22 @@ impl Reporter {
         let gauges = [
             (
                 "varve_backup_timestamp_seconds",
-                "The time of the newest state that a restore can take, or 0.",
+                "Unix time of the newest restorable state, or 0.",
                 self.durable.map_or(0, |it| it.time),
             ),
             (
                 "varve_backup_revision",
-                "Its revision.",
+                "Revision of the newest restorable state.",
                 self.durable.map_or(0, |it| it.revision),
             ),
             (
                 "varve_backup_histories",
-                "Histories in the directory. With more than one, a restore asks which is meant.",
+                "Histories in the directory. With more than one, a restore needs --history.",
                 self.histories as i64,
             ),
             (
                 "varve_backup_retention_timestamp_seconds",
-                "When the retention has last removed all chains that were due, or 0.",
+                "Unix time at which retention last removed all expired backup chains, or 0.",
                 self.cleaned_at,
             ),
         ];

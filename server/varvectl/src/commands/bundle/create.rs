@@ -35,8 +35,8 @@ const RENEWAL_DIVISOR: i32 = 10;
 /// Arguments of `bundle create`.
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
-    /// All members of the cluster, each with the address or host name at which the others reach it. Further hosts
-    /// only go into its certificate. Without hosts, the name is the host
+    /// All members of the cluster, each with the address or host name at which the others reach it.
+    /// Extra hosts are only added to its certificate. The host defaults to the name
     #[arg(value_name = "NAME[=HOST,...]", required = true)]
     members: Vec<String>,
     /// Directory of the certificate authority and of all bundles
@@ -45,7 +45,7 @@ pub(crate) struct CreateArgs {
     /// Days until new certificates expire [default: 365]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=36500))]
     days: Option<u32>,
-    /// Renew the certificates now, and not only in the last tenth of their validity
+    /// Renew the certificates now, even if more than a tenth of their validity remains
     #[arg(long)]
     renew: bool,
 }

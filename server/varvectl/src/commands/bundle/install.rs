@@ -43,7 +43,7 @@ pub(crate) struct InstallArgs {
     /// Time to wait for the member to become ready
     #[arg(long, default_value = "30s", value_parser = parse_duration, value_name = "DURATION")]
     wait: Duration,
-    /// Accept an address that no interface of this host has, as behind NAT
+    /// Accept an address that is not assigned to this host, for example behind NAT
     #[arg(long)]
     foreign_address: bool,
     /// Accept a host whose node already has data, or a bundle of another member or authority

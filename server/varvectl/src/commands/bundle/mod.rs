@@ -34,7 +34,7 @@ const INSTALLED: &str = "/etc/etcd/bundle";
 pub(crate) enum BundleCommand {
     /// Writes a folder with certificates and settings for each host of a cluster
     Create(create::CreateArgs),
-    /// Installs a folder on its host, starts the node, and waits until it is ready
+    /// Installs a bundle on its host, starts the node, and waits until it is ready
     Install(install::InstallArgs),
 }
 

@@ -38,7 +38,7 @@ pub(crate) struct TargetArgs {
     /// A data directory or a store file
     #[arg(value_name = "PATH")]
     path: PathBuf,
-    /// The log's directory, if it is outside the data directory
+    /// The WAL directory, if it is outside the data directory
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
 }

@@ -51,7 +51,7 @@ switches! {
         /// Destination prefix to mirror a prefix to a different prefix in the destination cluster
         #[arg(long, default_value = "")]
         dest_prefix: OsString,
-        /// Destination user, with or without a password. A missing one is asked for
+        /// Destination user and optional password; prompts if the password is omitted
         #[arg(long, default_value = "", hide_default_value = true, value_name = "NAME[:PASSWORD]")]
         dest_user: String,
         /// Password of the destination user, if --dest-user does not include it
@@ -75,7 +75,7 @@ switches! {
         /// Disable transport security for a destination without a scheme
         #[arg(long, switch = true)]
         dest_insecure_transport: bool,
-        /// Client address of the destination cluster, or several with commas between them
+        /// Comma-separated client addresses of the destination cluster
         #[arg(value_name = "DESTINATION")]
         args: Vec<String>,
     }

@@ -30,7 +30,7 @@ const LISTED: usize = 8;
 switches! {
     /// Arguments of `top`.
     TopArgs {
-        /// Print one update, and end
+        /// Print one update and exit
         once,
     } {
         /// Time between two updates, at least 1s
