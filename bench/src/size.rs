@@ -12,7 +12,8 @@ use varve_harness::{Error, Result};
 pub(crate) struct Size {
     /// The sum of the files' lengths, in bytes.
     pub(crate) length: u64,
-    /// The bytes of disk space allocated to the files, as `du` counts them.
+    /// The bytes of disk space allocated to the files. Unlike in `du`, blocks beyond a file's end do not
+    /// count, because RocksDB reserves about 70 MB there, however little it stores.
     pub(crate) allocated: u64,
     /// The bytes of disk space allocated to Varve's write-ahead log. The other engines' logs are not
     /// counted separately.
@@ -25,10 +26,12 @@ impl Size {
         let mut size = Self::default();
         for (path, file) in files(folder)? {
             let mut below = path.iter().skip(folder.iter().count());
+            let allocated =
+                (file.blocks() * 512).min(file.len().next_multiple_of(file.blksize().max(1)));
             size.length += file.len();
-            size.allocated += file.blocks() * 512;
+            size.allocated += allocated;
             if below.any(|name| name == "wal") {
-                size.log += file.blocks() * 512;
+                size.log += allocated;
             }
         }
         Ok(size)
@@ -70,5 +73,14 @@ mod tests {
         assert!(size.allocated >= 15_000 && size.allocated < 1 << 20);
         assert!(size.log >= 5_000 && size.log < size.allocated);
         assert_eq!(size.data() + size.log, size.allocated);
+    }
+
+    #[test]
+    fn blocks_that_are_reserved_beyond_the_end_of_a_file_do_not_count() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = fs::File::create(folder.path().join("log")).unwrap();
+        file.set_len(2 << 20).unwrap();
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, 8 << 20).unwrap();
+        assert_eq!(Size::of(folder.path()).unwrap().allocated, 2 << 20);
     }
 }

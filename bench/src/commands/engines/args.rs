@@ -387,6 +387,10 @@ impl EnginesArgs {
                 ("compression", "kLZ4Compression"),
                 ("bottommost_compression", "kZSTD"),
             ],
+            "blobdb" => &[
+                ("compression", "kLZ4Compression"),
+                ("blob_compression_type", "kLZ4Compression"),
+            ],
             "wiredtiger" => &[("compression", "snappy")],
             _ => &[],
         };

@@ -6,12 +6,18 @@ use std::io::Write as _;
 use std::path::Path;
 
 use serde::Serialize;
-use varve_harness::machine::{device_bytes_written, device_flushes};
+use varve_harness::machine::{device_bytes_written, device_flushes, proc_bytes};
 use varve_harness::{Error, Result};
 
 /// Number of synced writes of known size that check the accuracy of the disk's byte and flush counters.
 const PIECES: u64 = 8;
 const PIECE_BYTES: u64 = 1 << 20;
+/// Bytes that a file system's journal may write for each flush. No process is charged for them.
+const JOURNAL_BYTES_PER_FLUSH: u64 = 32 << 10;
+/// Bytes that the kernel may write during any measurement, such as for inodes and bitmaps.
+const METADATA_BYTES: u64 = 1 << 20;
+/// The ratio of counted to expected bytes above which other programs are taken to write to the disk.
+const SHARED_DISK_RATIO: f64 = 1.25;
 
 /// The counters of the disk under a folder. `/proc/self/io` is no substitute: it counts a whole folio
 /// of the page cache when one of its blocks is written.
@@ -19,6 +25,8 @@ const PIECE_BYTES: u64 = 1 << 20;
 pub(super) struct DiskCounters {
     pub(super) bytes: Option<u64>,
     pub(super) flushes: Option<u64>,
+    /// An upper bound of the bytes that this process has written, from `/proc/self/io`.
+    own_bytes: Option<u64>,
 }
 
 impl DiskCounters {
@@ -26,6 +34,7 @@ impl DiskCounters {
         Self {
             bytes: device_bytes_written(folder),
             flushes: device_flushes(folder),
+            own_bytes: proc_bytes("/proc/self/io", "write_bytes"),
         }
     }
 
@@ -41,7 +50,17 @@ impl DiskCounters {
         Self {
             bytes: since(self.bytes, before.bytes),
             flushes: since(self.flushes, before.flushes),
+            own_bytes: since(self.own_bytes, before.own_bytes),
         }
+    }
+
+    /// Returns whether the disk wrote far more than this process and the file system account for.
+    pub(super) fn has_foreign_writes(self) -> bool {
+        let (Some(bytes), Some(own)) = (self.bytes, self.own_bytes) else {
+            return false;
+        };
+        let journal = self.flushes.unwrap_or(0) * JOURNAL_BYTES_PER_FLUSH;
+        bytes as f64 > (own + journal + METADATA_BYTES) as f64 * SHARED_DISK_RATIO
     }
 }
 
@@ -77,7 +96,7 @@ impl Calibration {
                 "the disk does not count its bytes: choose a --dir on ext4 or XFS",
             ),
             (
-                self.bytes > 1.25,
+                self.bytes > SHARED_DISK_RATIO,
                 "other programs write to this disk: bytes and syncs are too high",
             ),
             (
@@ -87,5 +106,23 @@ impl Calibration {
         ];
         let failed = checks.into_iter().filter(|(has_failed, _)| *has_failed);
         failed.map(|(_, text)| text.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_are_foreign_unless_the_process_or_the_journal_accounts_for_them() {
+        let counted = |own_mib: Option<u64>, flushes| DiskCounters {
+            bytes: Some(40 << 20),
+            flushes: Some(flushes),
+            own_bytes: own_mib.map(|mib| mib << 20),
+        };
+        assert!(counted(Some(10), 100).has_foreign_writes());
+        assert!(!counted(Some(36), 100).has_foreign_writes());
+        assert!(!counted(Some(10), 2500).has_foreign_writes());
+        assert!(!counted(None, 100).has_foreign_writes());
     }
 }

@@ -129,18 +129,18 @@ impl<'a> TrialPlan<'a> {
     ) -> Result<()> {
         let before = DiskCounters::settled(self.folder)?;
         let mut latencies = Latencies::default();
-        let (rate, flushes, later, bytes) = profiled(self.flame_file(step).as_deref(), || {
+        let (rate, flushes, later, disk) = profiled(self.flame_file(step).as_deref(), || {
             let cpu_before = cpu_seconds();
             let (count, time) = work(self, store, &mut latencies)?;
             let flushes = DiskCounters::now(self.folder).since(before).flushes;
             let start = Instant::now();
             store.checkpoint()?;
-            let bytes = DiskCounters::settled(self.folder)?.since(before).bytes;
+            let disk = DiskCounters::settled(self.folder)?.since(before);
             Ok((
                 rate(count, time, cpu_before, &latencies),
                 flushes,
                 start.elapsed(),
-                bytes,
+                disk,
             ))
         })?;
         let payload = rate.count as usize * (data::KEY_BYTES + self.values.size());
@@ -148,7 +148,8 @@ impl<'a> TrialPlan<'a> {
         let flushes = flushes.filter(|_| batches > 0);
         let rate = Rate {
             settled_per_second: Some(rate.count as f64 / (rate.seconds + later.as_secs_f64())),
-            write_amplification: bytes.map(|bytes| bytes as f64 / payload as f64),
+            write_amplification: disk.bytes.map(|bytes| bytes as f64 / payload as f64),
+            has_foreign_writes: disk.has_foreign_writes(),
             syncs_per_batch: flushes.map(|flushes| flushes as f64 / batches as f64),
             ..rate
         };

@@ -1,5 +1,5 @@
-//! Finds the user's RocksDB settings that the benchmark overrides, so that the results can warn
-//! about them.
+//! Finds the user's RocksDB settings that the benchmark overrides or RocksDB misreads, so that the
+//! results can warn about them.
 
 use varve_engine::backend::Settings;
 
@@ -27,7 +27,7 @@ const OF_BLOBDB: [(&str, &str, &str); 3] = [
 ];
 const BLOBDB: &str = "blobdb sets it; name rocksdb instead";
 
-/// Returns a warning for each setting of the RocksDB `engine` that another one overrides.
+/// Returns a warning for each setting of the RocksDB `engine` that is overridden or misread.
 pub(super) fn warnings(engine: &str, settings: &Settings) -> Vec<String> {
     let file = settings.get(OPTIONS_FILE);
     let text = file.and_then(|file| read_options_file(file.as_ref()).ok());
@@ -39,7 +39,32 @@ pub(super) fn warnings(engine: &str, settings: &Settings) -> Vec<String> {
     {
         warnings.push(format!("{name} overrides the cache that cache_mib sets"));
     }
+    for (name, value) in settings.iter() {
+        warnings.extend(truncated_numbers(&format!("{name}={value}")));
+    }
     warnings
+}
+
+/// Returns a warning for each number such as `1.5M`, `1e8` or `64_000` in a list of options. RocksDB
+/// reads only the leading digits of such an integer, and reports no error.
+fn truncated_numbers(options: &str) -> impl Iterator<Item = String> {
+    options.split([';', '{', '}']).filter_map(|option| {
+        let (name, value) = option.split_once('=')?;
+        let value = value.trim();
+        let rest = value.trim_start_matches(|it: char| it.is_ascii_digit());
+        let digits = &value[..value.len() - rest.len()];
+        let is_truncated = match rest.as_bytes() {
+            _ if digits.is_empty() || name == OPTIONS_FILE => false,
+            [b'_' | b',' | b'*' | b'<' | b' ', ..] => true,
+            // A plain fraction or a negative exponent is meant for an option that takes fractions.
+            [b'.' | b'e' | b'E', ..] => rest.contains(char::is_alphabetic) && !rest.contains('-'),
+            _ => false,
+        };
+        is_truncated.then(|| {
+            let name = name.trim();
+            format!("as an integer, RocksDB reads {name}={value} as {digits}: write it like 1536K")
+        })
+    })
 }
 
 /// Returns whether an option name, or an option list such as `{block_cache=16M}`, sets the block
@@ -61,6 +86,7 @@ fn in_file(text: &str, is_blobdb: bool) -> Vec<String> {
                 "{line} in its OPTIONS file has no effect: only the default column family is used"
             ));
         }
+        warnings.extend(truncated_numbers(line));
         let Some((name, value)) = line.split_once('=') else {
             continue;
         };
@@ -95,6 +121,21 @@ mod tests {
         let expected =
             "block_cache=16M in its OPTIONS file is overridden: cache_mib sets the cache's size";
         assert_eq!((&*found[0], found.len()), (expected, 2));
+    }
+
+    #[test]
+    fn a_number_that_rocksdb_truncates_causes_a_warning() {
+        for value in ["1.5M", "1e8", "1.5e8", "1_000", "1,000", "1 MB", "1<<20"] {
+            let found = in_file(&format!(" write_buffer_size = {value} # large"), false);
+            assert!(found[0].contains(&format!("write_buffer_size={value} as 1:")));
+        }
+        for value in [
+            "64", "64M", "64MB", "0.25", "1e-3", "1:1:1", "7.8.3", "./a", "error",
+        ] {
+            assert_eq!(in_file(&format!("name={value} "), false), [""; 0]);
+        }
+        let nested = Settings::split("rocksdb:block_based_table_factory={block_size=1.5k}").1;
+        assert_eq!(warnings("rocksdb", &nested).len(), 1);
     }
 
     #[test]

@@ -87,6 +87,9 @@ pub(super) struct Rate {
     /// Write amplification: bytes that the disk wrote per byte of keys and values, including the work
     /// that the engine has deferred.
     pub(super) write_amplification: Option<f64>,
+    /// Whether the disk wrote far more than this process, which inflates the write amplification.
+    #[serde(default)]
+    pub(super) has_foreign_writes: bool,
     /// The mean size of the store during a mix or a replay, with its log, in MB.
     pub(super) space_mb: Option<f64>,
     /// Space amplification: the store's mean size divided by the bytes of the live keys and values,
@@ -169,6 +172,7 @@ impl RowResults {
             per_second: timeline.measured().rate().unwrap_or(0.0),
             latency_us: latencies.percentiles_us(),
             write_amplification: timeline.measured().write_amplification(),
+            has_foreign_writes: timeline.has_foreign_writes,
             space_mb: timeline.measured().mean_space().map(|bytes| bytes / 1e6),
             cpu_us: timeline.measured().cpu_us(),
             ..Rate::default()
@@ -312,6 +316,16 @@ pub(super) fn warnings(rows: &[Row<'_>]) -> Vec<String> {
                 ));
             }
         }
+        let steps = row.trials.iter().flat_map(|it| &it.outcome.steps);
+        let inflated =
+            steps.filter(|(_, it)| it.has_foreign_writes && it.write_amplification.is_some());
+        let inflated = inflated.map(|(step, _)| step).unique().join(", ");
+        if !inflated.is_empty() {
+            warnings.push(format!(
+                "{}: other programs or the file system raised the write amplification of {inflated}",
+                row.case
+            ));
+        }
         for (step, timeline) in row.trials.iter().flat_map(|it| &it.outcome.timelines) {
             if let Settling::Unsettled(why) = &timeline.settling {
                 warnings.push(format!(
@@ -419,5 +433,20 @@ mod tests {
         let mut disturbed = trials("a", 1, 1.0, &steady);
         disturbed[1].outcome.foreign_cores = 0.8;
         assert!(warnings_of(&disturbed).contains("0.8 cores in 1 of 3 trials"));
+    }
+
+    #[test]
+    fn foreign_writes_cause_a_warning_only_for_a_step_with_a_write_amplification() {
+        for (amplification, warns) in [(Some(9.0), true), (None, false)] {
+            let mut trials = trials("a", 1, 1.0, &[100.0, 100.0]);
+            for rate in trials[1].outcome.steps.values_mut() {
+                rate.has_foreign_writes = true;
+                rate.write_amplification = amplification;
+            }
+            assert_eq!(
+                warnings_of(&trials).contains("write amplification of load"),
+                warns
+            );
+        }
     }
 }

@@ -130,6 +130,9 @@ pub(super) enum Settling {
 pub(super) struct Timeline {
     pub(super) samples: Vec<Sample>,
     pub(super) settling: Settling,
+    /// Whether the disk wrote far more than this process.
+    #[serde(skip)]
+    pub(super) has_foreign_writes: bool,
 }
 
 impl Timeline {
@@ -167,6 +170,9 @@ impl Timeline {
             last.written_bytes = DiskCounters::settled(folder)?.since(sampler.before).bytes;
             timeline.samples.push(last);
         }
+        timeline.has_foreign_writes = DiskCounters::now(folder)
+            .since(sampler.before)
+            .has_foreign_writes();
         Ok(timeline)
     }
 
@@ -221,7 +227,11 @@ impl Sampler<'_> {
             let is_over = is_late || settling == Settling::Settled;
             self.progress.is_over.store(is_over, Ordering::Relaxed);
         }
-        Timeline { samples, settling }
+        Timeline {
+            samples,
+            settling,
+            has_foreign_writes: false,
+        }
     }
 }
 

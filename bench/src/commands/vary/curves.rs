@@ -136,9 +136,9 @@ impl<'v> Curves<'v> {
 /// values of the varied setting.
 fn warnings_of(variation: &Variation, results: &[Value]) -> Vec<String> {
     let of_run = |(value, result)| {
-        let suffix = format!("{}: ", suffix_of(variation, value));
+        let suffix = suffix_of(variation, value);
         let warnings = figures::warnings(result).into_iter();
-        Vec::from_iter(warnings.map(|it| it.replacen(&suffix, ": ", 1)))
+        Vec::from_iter(warnings.map(|it| without_setting(&it, &suffix)))
     };
     let of_runs = Vec::from_iter(results.iter().enumerate().map(of_run));
     let with_values = |warning: &String| {
@@ -159,6 +159,16 @@ fn suffix_of(variation: &Variation, value: usize) -> String {
     format!(":{setting}={}", variation.values[value])
 }
 
+/// Removes a setting such as `:gc_pace=3` from the engine's name in `text`. Other settings may follow it.
+fn without_setting(text: &str, setting: &str) -> String {
+    match text.split_once(setting) {
+        Some((before, after)) if after.is_empty() || after.starts_with([':', ',', ' ']) => {
+            format!("{before}{after}")
+        }
+        _ => text.to_owned(),
+    }
+}
+
 /// Returns an observation for each step of a trial of `engines` or `replay`. `suffix` is stripped
 /// from the engine's name.
 fn of_trial(trial: &Value, value: usize, suffix: &str) -> Vec<Observation> {
@@ -170,7 +180,7 @@ fn of_trial(trial: &Value, value: usize, suffix: &str) -> Vec<Observation> {
         "threads"
     };
     let names = vec![
-        text(&case["row"]).trim_end_matches(suffix).to_owned(),
+        without_setting(text(&case["row"]), suffix),
         format!("{} keys", grouped(number(&case["keys"]))),
         format!("{} {kind}", case["in_flight"]),
     ];
@@ -223,4 +233,21 @@ fn without_common_names(mut all: Vec<Observation>) -> Vec<Observation> {
         }
     }
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_varied_setting_is_removed_wherever_it_stands_in_a_name() {
+        for (text, expected) in [
+            ("btree:gc_pace=3", "btree"),
+            ("btree:gc_pace=3:deltas=true", "btree:deltas=true"),
+            ("btree:gc_pace=3: a warning", "btree: a warning"),
+            ("varve:gc_pace=30", "varve:gc_pace=30"),
+        ] {
+            assert_eq!(without_setting(text, ":gc_pace=3"), expected);
+        }
+    }
 }

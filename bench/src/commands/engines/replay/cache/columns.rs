@@ -2,7 +2,9 @@
 
 use std::str::FromStr;
 
-use super::csv::{CacheOp, CacheRequest, Fields, SEPARATORS, bare, parse_operation, shown};
+use super::csv::{
+    CacheOp, CacheRequest, ERROR_CELLS, Fields, SEPARATORS, bare, parse_operation, shown,
+};
 
 /// The fields that a column can hold, each with its aliases. The aliases that end in `-col` are
 /// those of libCacheSim.
@@ -175,11 +177,16 @@ fn is_comment(line: &[u8]) -> bool {
     line.trim_ascii_start().starts_with(b"#")
 }
 
-/// Returns whether a cell has a letter, and does not begin like a number. Text that is not UTF-8
-/// counts as letters.
+/// Returns whether a cell has a letter, and is neither a malformed number nor a spreadsheet's error.
+/// Text that is not UTF-8 counts as letters.
 fn is_word(cell: &[u8]) -> bool {
-    let has_letter = str::from_utf8(cell).map_or(true, |text| text.contains(char::is_alphabetic));
-    has_letter && !matches!(cell.first(), Some(b'0'..=b'9' | b'-' | b'+'))
+    let is_name = |text: &str| {
+        text.contains(char::is_alphabetic)
+            && text.parse::<f64>().is_err()
+            && !ERROR_CELLS.contains(&text)
+    };
+    str::from_utf8(cell).map_or(true, is_name)
+        && !matches!(cell.first(), Some(b'0'..=b'9' | b'-' | b'+'))
 }
 
 fn cell_in<'l>(cells: &[&'l [u8]], column: &Column, line: &[u8]) -> Result<&'l [u8], String> {
@@ -250,7 +257,17 @@ mod tests {
         ] {
             assert_eq!(read(columns, text.as_bytes()).map(|it| it.len()), Ok(2));
         }
-        for first in ["a,1O0", "a,-1", "a,", "a,.5", "a,?", "a,１００"] {
+        for first in [
+            "a,1O0",
+            "a,-1",
+            "a,",
+            "a,.5",
+            "a,?",
+            "a,#N/A",
+            "a,NaN",
+            "a,.5e3",
+            "a,１００",
+        ] {
             assert!(read("key=1,size=2", format!("{first}\nb,100\n").as_bytes()).is_err());
         }
     }
