@@ -152,6 +152,9 @@ pub(crate) const OWN_URL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a login waits for the first leader of an imported cluster to replace the token signing
 /// key.
 pub(crate) const TOKEN_KEY_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long `auth enable` waits for a new cluster to agree on its version. It allows for a member that
+/// does not answer, and stays below etcdctl's timeout of 5 s.
+pub(crate) const FIRST_AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time for which a member stays *retired* after `varvectl member keep` has left it off the list of
 /// members to keep. A member that stops within this time removes itself from the cluster.
@@ -512,5 +515,6 @@ const _: () = assert!(is_shorter(
 ));
 const _: () = assert!(is_shorter(DISCOVERY_BACKOFF_MIN, DISCOVERY_BACKOFF_MAX));
 const _: () = assert!(is_shorter(AGREEMENT_BACKOFF_MIN, AGREEMENT_BACKOFF_MAX));
+const _: () = assert!(is_shorter(MEMBER_LOAD_TIMEOUT, FIRST_AGREEMENT_TIMEOUT));
 const _: () = assert!(is_shorter(RECONNECT_BACKOFF_MIN, PROCESS_DOWN_BACKOFF_MAX));
 const _: () = assert!(is_shorter(PROCESS_DOWN_BACKOFF_MAX, RECONNECT_BACKOFF_MAX));

@@ -1,7 +1,7 @@
 //! Tests of the cluster version, with a mock member of an earlier release.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
 use base64::Engine;
@@ -11,7 +11,7 @@ use varve_protocol::peer::{Channel, PeerHello, encode_hello};
 use varve_types::{ApiError, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 use crate::common::http::{Answer, begin_as};
-use crate::common::{Cluster, Member, run_varvectl, wait_for_version};
+use crate::common::{Cluster, Member, free_port, run_varvectl, wait_for_version};
 
 const FIRST_RELEASE: &str = "HTTP/1.0 404 Not Found\r\n\r\n404 page not found\n";
 pub(super) const SECOND_RELEASE: &str = "HTTP/1.0 200 OK\r\n\r\nearly-compaction";
@@ -152,6 +152,71 @@ async fn the_first_request_of_a_new_cluster_runs_at_the_newest_cluster_version()
 async fn the_first_request_of_a_new_cluster_may_exceed_the_size_limits_of_older_cluster_versions() {
     let cluster = Cluster::start(1, &["--max-request-bytes=10485760"]);
     assert_eq!(put_beyond_old_limits(&cluster.members[0]).await, [""; 0]);
+}
+
+fn assert_version_after_enabling_auth(member: &Member, version: u8) {
+    for (path, body) in [
+        ("/v3/auth/user/add", r#"{"name":"root","password":"pw"}"#),
+        ("/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#),
+        ("/v3/auth/enable", "{}"),
+    ] {
+        let request = begin_as(member.client_port, "", ("POST", path), body);
+        assert_eq!(Answer::after(request).status, 200);
+    }
+    let sample = format!("varve_cluster_version{{cluster_version=\"{version}\"}} 1");
+    assert!(member.get("/metrics").1.contains(&sample), "{sample}");
+}
+
+/// Starts two members behind proxies, which drop each features request.
+fn start_behind_filters() -> Cluster {
+    let carry = |from: &TcpStream, to: &TcpStream| {
+        let _ = std::io::copy(&mut &*from, &mut &*to);
+        let _ = to.shutdown(Shutdown::Both);
+    };
+    let forward = move |near: TcpStream, port: u16| {
+        let mut request = [0; 16];
+        let _ = near.peek(&mut request);
+        let is_dropped = request.starts_with(b"GET /features");
+        if !is_dropped && let Ok(far) = TcpStream::connect(("127.0.0.1", port)) {
+            std::thread::scope(|scope| {
+                scope.spawn(|| carry(&near, &far));
+                carry(&far, &near);
+            });
+        }
+    };
+    let mut cluster = Cluster::prepare(2, &["--bcrypt-cost=4"]);
+    for index in 0..2 {
+        let member = &mut cluster.members[index];
+        let port = free_port();
+        member.extra = vec![format!("--listen-peer-urls=http://127.0.0.1:{port}")];
+        let proxy = TcpListener::bind(("127.0.0.1", member.peer_port)).unwrap();
+        std::thread::spawn(move || {
+            for near in proxy.incoming().flatten() {
+                std::thread::spawn(move || forward(near, port));
+            }
+        });
+        cluster.spawn(index);
+    }
+    cluster.wait_healthy();
+    cluster
+}
+
+/// Below version 5, a lagging member would accept a write with a revoked token.
+#[test]
+fn a_new_cluster_has_the_newest_version_once_authentication_is_enabled() {
+    let mut cluster = Cluster::prepare(3, &["--bcrypt-cost=4"]);
+    // A member that accepts connections and never answers delays the agreement on the version.
+    let _third = TcpListener::bind(("127.0.0.1", cluster.members[2].peer_port)).unwrap();
+    cluster.spawn(0);
+    cluster.spawn(1);
+    cluster.wait_healthy();
+    assert_version_after_enabling_auth(&cluster.members[0], 6);
+}
+
+#[test]
+fn authentication_can_be_enabled_although_the_members_never_agree_on_a_version() {
+    let cluster = start_behind_filters();
+    assert_version_after_enabling_auth(&cluster.members[0], 1);
 }
 
 #[test]
