@@ -92,10 +92,22 @@ impl Disk for PsyncDisk {
 /// Creates a directory and its missing parents durably, accessible to their owner only.
 ///
 /// # Errors
-/// Returns the operating system's error if a directory cannot be created or synced.
+/// Fails if a directory cannot be created or synced. The missing target of a symbolic link is not
+/// created, because it may be a volume that is not mounted.
 pub fn create_dirs(dir: &Path) -> io::Result<()> {
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
     let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();
+    if let Some(link) = missing.last()
+        && let Ok(target) = fs::read_link(link)
+    {
+        let why = format!(
+            "{} is a link to {}, which is not an accessible directory; create or mount that \
+             directory, or remove the link",
+            link.display(),
+            target.display()
+        );
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
+    }
     let mut builder = fs::DirBuilder::new();
     builder.recursive(true).mode(DIR_MODE).create(dir)?;
     if is_on(Mutation::NamesNotSynced) {

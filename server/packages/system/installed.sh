@@ -10,8 +10,8 @@ if [ "$(dpkg-query --show --showformat '${db:Status-Status}' etcd-server 2>/dev/
     echo "varve: do not purge etcd-server: that would delete /var/lib/etcd and the user etcd." >&2
 fi
 # Only the unit of Debian's etcd named its data directory, and this package has replaced that unit.
-# Only a member of Varve has the file `member/member`.
-if [ -e /var/lib/etcd/default/member/member ] && [ ! -e /var/lib/etcd/default.etcd ]; then
+# Through the link, a moved member finds its data, and a node refuses to start on etcd's.
+if [ -d /var/lib/etcd/default/member ] && [ ! -e /var/lib/etcd/default.etcd ]; then
     ln -sfT default /var/lib/etcd/default.etcd
 fi
 [ -d /run/systemd/system ] || exit 0

@@ -335,6 +335,17 @@ mod tests {
     }
 
     #[test]
+    fn a_dangling_link_as_data_directory_is_named_and_its_target_is_not_created() {
+        let top = flat(&[]);
+        let link = top.path().join("data");
+        std::os::unix::fs::symlink("volume", &link).unwrap();
+        let error = DataDir::open(&link).unwrap_err().to_string();
+        assert!(error.contains("data is a link to volume"), "{error}");
+        std::fs::create_dir(top.path().join("volume")).unwrap();
+        DataDir::open(&link).unwrap();
+    }
+
+    #[test]
     fn an_old_layout_directory_without_a_member_file_opens_as_having_no_member() {
         let top = flat(&["wal/1.wal", "store-000001.db", "damaged-1/member", "lock"]);
         assert!(!DataDir::open(top.path()).unwrap().has_member());

@@ -50,12 +50,22 @@ fn network() -> Option<Network> {
 /// Makes typical operator mistakes, and checks that each error message names the mistake. Leaves no
 /// node on the hosts.
 fn make_mistakes(network: &Network) {
+    let of_etcd = "/var/lib/etcd/default/member";
+    network.run(&format!(
+        "ssh 10.0.0.1 'mkdir -p {of_etcd}/snap; touch {of_etcd}/snap/db'"
+    ));
     network.run("scp -r varve_*.deb cluster/n1 cluster/n2 10.0.0.1:; ssh 10.0.0.1 'apt-get install -y ./varve_*.deb'");
     let refusal = |line: &str| {
         network
             .try_run(&format!("ssh 10.0.0.1 '{line}'"))
             .unwrap_err()
     };
+    assert_has(
+        &refusal("set -a; . /etc/etcd/etcd.conf; timeout 60 etcd"),
+        "it belongs to etcd",
+    );
+    network.run("ssh 10.0.0.1 rm -r /var/lib/etcd");
+
     let install = "varvectl bundle install n1";
     assert_has(
         &refusal("varvectl bundle install n2"),

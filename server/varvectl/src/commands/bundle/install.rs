@@ -186,8 +186,8 @@ fn check_no_data() -> CtlResult {
     }
     match folders.iter().find(|it| it.join("member").exists()) {
         Some(data) => bail!(
-            "{} has the data of a node that ran without a bundle. Stop {UNIT} and move that folder away, \
-             or add --force if it is a member of this cluster",
+            "{} has the data of a node that ran without a bundle. Stop {UNIT} and move the folder \
+             `member` in it away, or add --force if it is a member of this cluster",
             data.display()
         ),
         None => Ok(()),
