@@ -76,7 +76,7 @@ fn skipping_the_heartbeat_round_with_four_voters_gives_a_stale_read() {
 }
 
 #[test]
-fn a_read_index_that_ignores_early_commits_is_stale_without_a_heartbeat_round() {
+fn a_read_index_without_a_heartbeat_round_is_stale_if_it_omits_what_a_follower_committed_first() {
     assert_needed(
         Guard::QuickReadCoversAnnounced,
         READS.with_writes(1),
@@ -85,7 +85,7 @@ fn a_read_index_that_ignores_early_commits_is_stale_without_a_heartbeat_round() 
 }
 
 #[test]
-fn a_read_index_that_ignores_early_commits_is_stale_even_after_a_heartbeat_round() {
+fn a_read_index_after_a_heartbeat_round_is_stale_if_it_omits_what_a_follower_committed_first() {
     assert_needed(
         Guard::RoundCoversAnnounced,
         READS.with_writes(1),

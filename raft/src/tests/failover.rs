@@ -127,7 +127,7 @@ fn a_follower_commits_entries_once_it_and_its_leader_have_synced_them() {
 }
 
 #[test]
-fn a_former_leader_does_not_use_its_own_durable_index_for_an_early_commit() {
+fn a_leader_that_steps_down_does_not_commit_an_entry_that_only_it_has_synced() {
     let mut leader = upgraded_leader();
     assert_eq!(leader.sync_put(), 2);
     while leader.member.replica.status().is_leader {

@@ -208,9 +208,12 @@ fn pause(took: Duration, done: u64, added: u64) -> Duration {
 }
 
 /// Takes adjacent dirty 1 MiB zones for the next write-back step, and returns their first page and
-/// their length in pages. Within the limits of a step, aims at twice the pages that log entries
-/// dirtied during the last step (`added`). The disk alternates between these steps and the log's
-/// group commits, so with shorter steps each checkpoint would take longer than the one before.
+/// their length in pages.
+///
+/// `added` is the number of pages that log entries dirtied during the previous step. This step aims
+/// to cover twice as many, in 1 to [`WRITE_BACK_STEP_ZONES`] zones. The disk alternates between
+/// these steps and the log's group commits, so with smaller steps, writes could dirty pages faster
+/// than the checkpoint writes them back.
 fn take_step(left: &mut &[u64], added: u64) -> (u64, u64) {
     let first = left[0];
     let most = (2 * added).div_ceil(ZONE_PAGES);

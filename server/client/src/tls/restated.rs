@@ -50,7 +50,8 @@ impl Restated {
         })
     }
 
-    /// Re-encodes a revocation list without a version or without extensions (`openssl ca -gencrl`).
+    /// Adds the version and an extension to a revocation list that lacks them, as those of
+    /// `openssl ca -gencrl` do. Returns `None` if the list has both, or cannot be parsed.
     pub(super) fn list(der: &[u8]) -> Option<Self> {
         Self::new(der, |_, fields| {
             let version = (fields.first()?[0] != INTEGER).then_some(LIST_VERSION_2);

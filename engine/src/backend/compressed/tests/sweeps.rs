@@ -108,7 +108,7 @@ fn a_sweep_keeps_the_base_of_a_value_that_moves_to_an_already_scanned_key() {
 }
 
 #[test]
-fn a_sweep_keeps_the_base_of_a_value_that_is_copied_to_an_already_scanned_key() {
+fn a_sweep_for_unused_delta_bases_keeps_that_of_a_value_copied_to_an_already_scanned_key() {
     let bench = in_the_middle_of_a_sweep();
     let value = [b"head", &object(1, 0)[..]].concat();
     let original = Original {
