@@ -12,8 +12,8 @@ use varve_harness::{Error, Result};
 /// Number of synced writes of known size that check the accuracy of the disk's byte and flush counters.
 const PIECES: u64 = 8;
 const PIECE_BYTES: u64 = 1 << 20;
-/// Bytes that a file system's journal may write for each flush. No process is charged for them.
-const JOURNAL_BYTES_PER_FLUSH: u64 = 32 << 10;
+/// Bytes that a file system's journal may write for each synced batch. No process is charged for them.
+const JOURNAL_BYTES_PER_BATCH: u64 = 48 << 10;
 /// Bytes that the kernel may write during any measurement, such as for inodes and bitmaps.
 const METADATA_BYTES: u64 = 1 << 20;
 /// The ratio of counted to expected bytes above which other programs are taken to write to the disk.
@@ -21,7 +21,7 @@ const SHARED_DISK_RATIO: f64 = 1.25;
 
 /// The counters of the disk under a folder. `/proc/self/io` is no substitute: it counts a whole folio
 /// of the page cache when one of its blocks is written.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct DiskCounters {
     pub(super) bytes: Option<u64>,
     pub(super) flushes: Option<u64>,
@@ -54,12 +54,13 @@ impl DiskCounters {
         }
     }
 
-    /// Returns whether the disk wrote far more than this process and the file system account for.
-    pub(super) fn has_foreign_writes(self) -> bool {
+    /// Returns whether the disk wrote far more than this process and the file system account for,
+    /// in a step with at most this many synced batches.
+    pub(super) fn has_foreign_writes(self, batches: u64) -> bool {
         let (Some(bytes), Some(own)) = (self.bytes, self.own_bytes) else {
             return false;
         };
-        let journal = self.flushes.unwrap_or(0) * JOURNAL_BYTES_PER_FLUSH;
+        let journal = batches * JOURNAL_BYTES_PER_BATCH;
         bytes as f64 > (own + journal + METADATA_BYTES) as f64 * SHARED_DISK_RATIO
     }
 }
@@ -115,14 +116,14 @@ mod tests {
 
     #[test]
     fn writes_are_foreign_unless_the_process_or_the_journal_accounts_for_them() {
-        let counted = |own_mib: Option<u64>, flushes| DiskCounters {
+        let counted = |own_mib: Option<u64>| DiskCounters {
             bytes: Some(40 << 20),
-            flushes: Some(flushes),
+            flushes: Some(5000),
             own_bytes: own_mib.map(|mib| mib << 20),
         };
-        assert!(counted(Some(10), 100).has_foreign_writes());
-        assert!(!counted(Some(36), 100).has_foreign_writes());
-        assert!(!counted(Some(10), 2500).has_foreign_writes());
-        assert!(!counted(None, 100).has_foreign_writes());
+        assert!(counted(Some(10)).has_foreign_writes(100));
+        assert!(!counted(Some(36)).has_foreign_writes(100));
+        assert!(!counted(Some(10)).has_foreign_writes(2500));
+        assert!(!counted(None).has_foreign_writes(100));
     }
 }

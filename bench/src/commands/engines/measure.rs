@@ -149,7 +149,7 @@ impl<'a> TrialPlan<'a> {
         let rate = Rate {
             settled_per_second: Some(rate.count as f64 / (rate.seconds + later.as_secs_f64())),
             write_amplification: disk.bytes.map(|bytes| bytes as f64 / payload as f64),
-            has_foreign_writes: disk.has_foreign_writes(),
+            has_foreign_writes: disk.has_foreign_writes(batches),
             syncs_per_batch: flushes.map(|flushes| flushes as f64 / batches as f64),
             ..rate
         };

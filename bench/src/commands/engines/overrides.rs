@@ -55,7 +55,7 @@ fn truncated_numbers(options: &str) -> impl Iterator<Item = String> {
         let digits = &value[..value.len() - rest.len()];
         let is_truncated = match rest.as_bytes() {
             _ if digits.is_empty() || name == OPTIONS_FILE => false,
-            [b'_' | b',' | b'*' | b'<' | b' ', ..] => true,
+            [b'_' | b',' | b'*' | b'<' | b' ' | b'x', ..] => true,
             // A plain fraction or a negative exponent is meant for an option that takes fractions.
             [b'.' | b'e' | b'E', ..] => rest.contains(char::is_alphabetic) && !rest.contains('-'),
             _ => false,
@@ -134,6 +134,7 @@ mod tests {
         ] {
             assert_eq!(in_file(&format!("name={value} "), false), [""; 0]);
         }
+        assert!(in_file("block_size=0x4000", false)[0].contains("as 0:"));
         let nested = Settings::split("rocksdb:block_based_table_factory={block_size=1.5k}").1;
         assert_eq!(warnings("rocksdb", &nested).len(), 1);
     }

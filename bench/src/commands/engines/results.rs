@@ -172,7 +172,7 @@ impl RowResults {
             per_second: timeline.measured().rate().unwrap_or(0.0),
             latency_us: latencies.percentiles_us(),
             write_amplification: timeline.measured().write_amplification(),
-            has_foreign_writes: timeline.has_foreign_writes,
+            has_foreign_writes: timeline.disk.has_foreign_writes(latencies.count()),
             space_mb: timeline.measured().mean_space().map(|bytes| bytes / 1e6),
             cpu_us: timeline.measured().cpu_us(),
             ..Rate::default()

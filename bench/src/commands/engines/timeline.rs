@@ -130,9 +130,9 @@ pub(super) enum Settling {
 pub(super) struct Timeline {
     pub(super) samples: Vec<Sample>,
     pub(super) settling: Settling,
-    /// Whether the disk wrote far more than this process.
+    /// The disk's counters over the whole step.
     #[serde(skip)]
-    pub(super) has_foreign_writes: bool,
+    pub(super) disk: DiskCounters,
 }
 
 impl Timeline {
@@ -170,9 +170,7 @@ impl Timeline {
             last.written_bytes = DiskCounters::settled(folder)?.since(sampler.before).bytes;
             timeline.samples.push(last);
         }
-        timeline.has_foreign_writes = DiskCounters::now(folder)
-            .since(sampler.before)
-            .has_foreign_writes();
+        timeline.disk = DiskCounters::now(folder).since(sampler.before);
         Ok(timeline)
     }
 
@@ -230,7 +228,7 @@ impl Sampler<'_> {
         Timeline {
             samples,
             settling,
-            has_foreign_writes: false,
+            disk: DiskCounters::default(),
         }
     }
 }

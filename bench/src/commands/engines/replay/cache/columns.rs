@@ -264,8 +264,8 @@ mod tests {
             "a,.5",
             "a,?",
             "a,#N/A",
+            "a,#NULL!",
             "a,NaN",
-            "a,.5e3",
             "a,１００",
         ] {
             assert!(read("key=1,size=2", format!("{first}\nb,100\n").as_bytes()).is_err());

@@ -22,8 +22,9 @@ const MAX_SECONDS: f64 = 1e11;
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// The errors that a spreadsheet writes in place of a number. They look like comments.
-pub(super) const ERROR_CELLS: [&str; 6] =
-    ["#N/A", "#DIV/0!", "#NAME?", "#NUM!", "#REF!", "#VALUE!"];
+pub(super) const ERROR_CELLS: [&str; 7] = [
+    "#N/A", "#DIV/0!", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!",
+];
 pub(super) const SEPARATORS: [u8; 3] = *b",;\t";
 const COLUMNS: [&str; 7] = [
     "timestamp",
