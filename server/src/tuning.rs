@@ -152,9 +152,9 @@ pub(crate) const OWN_URL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a login waits for the first leader of an imported cluster to replace the token signing
 /// key.
 pub(crate) const TOKEN_KEY_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long `auth enable` waits for a new cluster to agree on its version. It allows for a member that
-/// does not answer, and stays below etcdctl's timeout of 5 s.
-pub(crate) const FIRST_AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long logins and `auth enable` wait, in total, for a new or restored cluster to agree on its
+/// version. It allows for a member that does not answer, and stays below etcdctl's timeout of 5 s.
+pub(crate) const FIRST_AGREEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Time for which a member stays *retired* after `varvectl member keep` has left it off the list of
 /// members to keep. A member that stops within this time removes itself from the cluster.

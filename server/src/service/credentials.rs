@@ -15,7 +15,7 @@
 
 use std::sync::Arc;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use varve_etcd_api::json::from_base64;
 use varve_protocol::{AuthenticateRequest, Request, WireError};
 use varve_raft::Auth;
@@ -25,7 +25,7 @@ use super::peer::Peer;
 use super::{Gate, Guarded, Service};
 use crate::login::{TokenRefusal, TokenScope, caller_without_password, is_sealed_by};
 use crate::telemetry::audit::Origin;
-use crate::tuning::TOKEN_KEY_TIMEOUT;
+use crate::tuning::{FIRST_AGREEMENT_TIMEOUT, TOKEN_KEY_TIMEOUT};
 
 /// The credentials that a client has sent.
 #[derive(Debug, PartialEq, Eq)]
@@ -160,6 +160,9 @@ impl Service {
     /// acknowledged change.
     pub(super) async fn user_with(&self, name: &str, password: &str) -> Result<Caller, WireError> {
         self.confirm_rights().await?;
+        if self.node.auth().is_enabled() {
+            self.await_first_agreement().await;
+        }
         // Wait for a pending replacement of the token signing key. The new key would invalidate
         // this login at once, and etcd's clients would then abandon their watches.
         let _ = timeout(
@@ -182,13 +185,21 @@ impl Service {
         Err(ApiError::AuthFailed.into())
     }
 
+    /// Waits until a new or restored cluster has set its version. Below version 5, a lagging member
+    /// would accept a write with a revoked token. All calls share one deadline, so that logins work
+    /// even if the members never agree.
+    pub(super) async fn await_first_agreement(&self) {
+        let deadline = &self.login.first_agreement_deadline;
+        let deadline = *deadline.get_or_init(|| Instant::now() + FIRST_AGREEMENT_TIMEOUT);
+        // A cluster sets its version first and its quota afterwards.
+        let agreed = self.node.until(|| self.node.members().quota().is_some());
+        let _ = timeout_at(deadline, agreed).await;
+    }
+
     /// Returns whether the leader is about to replace a weak token signing key, as after an import.
-    /// The replacement needs cluster version 5. A cluster that has no quota yet may be about to
-    /// reach that version, because a new cluster sets its version first and its quota afterwards.
     fn is_new_key_due(&self) -> bool {
-        let members = self.node.members();
         self.node.auth().has_weak_key()
-            && (members.quota().is_none() || members.cluster_version() >= ClusterVersion::FIFTH)
+            && self.node.members().cluster_version() >= ClusterVersion::FIFTH
     }
 
     /// Returns the user if this member has verified the password before, and knows of no password

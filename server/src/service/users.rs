@@ -1,6 +1,5 @@
 //! Requests about users and roles: logins, changes and queries.
 
-use tokio::time::timeout;
 use varve_protocol::{
     AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty, ErrorCode, NameRequest,
     NamesResponse, Request, RoleResponse, WireError,
@@ -13,7 +12,6 @@ use varve_types::{
 use super::{Answer, Credentials, Guarded, Service};
 use crate::config::MAX_USER_BYTES;
 use crate::login::random_bytes;
-use crate::tuning::FIRST_AGREEMENT_TIMEOUT;
 
 impl Service {
     /// Returns the user that a request names, and a token for it.
@@ -53,14 +51,6 @@ impl Guarded {
             _ => {}
         }
         self.write_auth(change).await
-    }
-
-    /// Waits until a new cluster has set its version, or for [`FIRST_AGREEMENT_TIMEOUT`]. Below
-    /// version 5, a lagging member would accept a write with a revoked token.
-    async fn await_first_agreement(&self) {
-        // A new cluster sets its version first and its quota afterwards.
-        let agreed = self.node.until(|| self.node.members().quota().is_some());
-        let _ = timeout(FIRST_AGREEMENT_TIMEOUT, agreed).await;
     }
 
     /// Changes users or roles. A password is given by its hash.

@@ -11,7 +11,7 @@ use varve_protocol::peer::{Channel, PeerHello, encode_hello};
 use varve_types::{ApiError, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 use crate::common::http::{Answer, begin_as};
-use crate::common::{Cluster, Member, free_port, run_varvectl, wait_for_version};
+use crate::common::{Cluster, Member, free_port, run_varvectl, varvectl, wait_for_version};
 
 const FIRST_RELEASE: &str = "HTTP/1.0 404 Not Found\r\n\r\n404 page not found\n";
 pub(super) const SECOND_RELEASE: &str = "HTTP/1.0 200 OK\r\n\r\nearly-compaction";
@@ -154,7 +154,7 @@ async fn the_first_request_of_a_new_cluster_may_exceed_the_size_limits_of_older_
     assert_eq!(put_beyond_old_limits(&cluster.members[0]).await, [""; 0]);
 }
 
-fn assert_version_after_enabling_auth(member: &Member, version: u8) {
+fn enable_auth(member: &Member) {
     for (path, body) in [
         ("/v3/auth/user/add", r#"{"name":"root","password":"pw"}"#),
         ("/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#),
@@ -163,6 +163,20 @@ fn assert_version_after_enabling_auth(member: &Member, version: u8) {
         let request = begin_as(member.client_port, "", ("POST", path), body);
         assert_eq!(Answer::after(request).status, 200);
     }
+}
+
+fn log_in(member: &Member) {
+    let body = r#"{"name":"root","password":"pw"}"#;
+    let request = begin_as(
+        member.client_port,
+        "",
+        ("POST", "/v3/auth/authenticate"),
+        body,
+    );
+    assert_eq!(Answer::after(request).status, 200);
+}
+
+fn assert_version(member: &Member, version: u8) {
     let sample = format!("varve_cluster_version{{cluster_version=\"{version}\"}} 1");
     assert!(member.get("/metrics").1.contains(&sample), "{sample}");
 }
@@ -210,13 +224,40 @@ fn a_new_cluster_has_the_newest_version_once_authentication_is_enabled() {
     cluster.spawn(0);
     cluster.spawn(1);
     cluster.wait_healthy();
-    assert_version_after_enabling_auth(&cluster.members[0], 6);
+    enable_auth(&cluster.members[0]);
+    assert_version(&cluster.members[0], 6);
 }
 
 #[test]
-fn authentication_can_be_enabled_although_the_members_never_agree_on_a_version() {
+fn a_restored_cluster_has_the_newest_version_once_it_issues_a_token() {
+    let source = Cluster::start(1, &["--bcrypt-cost=4"]);
+    enable_auth(&source.members[0]);
+    let file = source.path().join("snapshot").display().to_string();
+    let endpoint = format!("--endpoints={}", source.members[0].endpoint());
+    let saved = run_varvectl(&[&endpoint, "--user=root:pw", "snapshot", "save", &file]);
+    assert_eq!(saved.2, Some(0), "{saved:?}");
+
+    let mut cluster = source.prepare_another(3, &[]);
+    let _third = TcpListener::bind(("127.0.0.1", cluster.members[2].peer_port)).unwrap();
+    for index in 0..2 {
+        let mut restore = varvectl();
+        restore
+            .args(["snapshot", "restore", &file])
+            .args(cluster.identity(index));
+        assert!(restore.output().unwrap().status.success());
+        cluster.spawn(index);
+    }
+    cluster.wait_healthy();
+    log_in(&cluster.members[0]);
+    assert_version(&cluster.members[0], 6);
+}
+
+#[test]
+fn authentication_works_although_the_members_never_agree_on_a_version() {
     let cluster = start_behind_filters();
-    assert_version_after_enabling_auth(&cluster.members[0], 1);
+    enable_auth(&cluster.members[0]);
+    log_in(&cluster.members[0]);
+    assert_version(&cluster.members[0], 1);
 }
 
 #[test]
