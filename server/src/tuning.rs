@@ -153,7 +153,7 @@ pub(crate) const OWN_URL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// key.
 pub(crate) const TOKEN_KEY_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long logins and `auth enable` wait, in total, for a new or restored cluster to agree on its
-/// version. It allows for a member that does not answer, and stays below etcdctl's timeout of 5 s.
+/// version. It allows for several attempts beside a member that does not answer.
 pub(crate) const FIRST_AGREEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Time for which a member stays *retired* after `varvectl member keep` has left it off the list of
