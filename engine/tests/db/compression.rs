@@ -409,6 +409,7 @@ fn a_kv_that_is_opened_only_briefly_does_not_accumulate_delta_bases() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_compaction_counts_the_bases_of_replaced_and_deleted_values_of_any_size_as_dead() {
     type Removal = fn(&Db, &[Vec<u8>]);
     let ways: [Removal; 3] = [

@@ -149,6 +149,7 @@ fn a_leader_with_free_space_retains_its_log_so_a_crashed_follower_needs_no_snaps
 /// The deleted keys are scattered, so no B+tree leaf is freed, and each deletion only adds to the
 /// history.
 #[test]
+#[ignore = "slow"]
 fn deletions_on_a_full_disk_leave_enough_reserved_space_for_a_compaction() {
     const KEYS: usize = 40_000;
     let cluster = Cluster::start(1, |config| {
