@@ -1,4 +1,4 @@
-//! The clients of a soak test: Kubernetes' writes, events with leases, a watch, bursts of locks,
+//! The clients of a soak test: Kubernetes' writes, events with leases, watches, bursts of locks,
 //! and logins.
 //!
 //! A failed call is counted and not retried. Restarts cause some failures. So do real delays of
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use itertools::Itertools;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use varve_client::{Client, ClientConfig, ClientError, Credentials, Request, WatchRequest};
 use varve_protocol::{LockRequest, LockResponse};
@@ -62,6 +63,9 @@ pub(super) fn canary() -> Vec<u8> {
 
 pub(super) struct Load {
     client: Client,
+    /// A client of each member, for a watch that stays there. A member keeps recent events in
+    /// memory from its first watch on. If that came in the middle of a run, it would look like a leak.
+    member_clients: Vec<Client>,
     clock: FastClock,
     pub(super) writes: Cell<u64>,
     pub(super) events: Cell<u64>,
@@ -80,7 +84,9 @@ impl Load {
             credentials: Some(Credentials::new(ROOT, PASSWORD)),
             ..ClientConfig::default()
         };
-        let client = Client::new(endpoints, config)?;
+        let client_of = |endpoints| Client::new(endpoints, config.clone());
+        let client = client_of(endpoints)?;
+        let member_clients = endpoints.chunks(1).map(client_of).try_collect()?;
         for number in 0..COLD_VALUES {
             let key = format!("/cold/{number:03}");
             let value = cold_value(number);
@@ -107,6 +113,7 @@ impl Load {
         }
         Ok(Self {
             client,
+            member_clients,
             clock,
             writes: Cell::default(),
             events: Cell::default(),
@@ -121,8 +128,9 @@ impl Load {
         let period = self.clock.real(Duration::from_secs(WRITERS.into())) / rate;
         let writers = (0..WRITERS).map(|writer| self.update_objects(writer, period).boxed_local());
         let mut clients: FuturesUnordered<_> = writers.collect();
+        let watchers = self.member_clients.iter().chain([&self.client]);
+        clients.extend(watchers.map(|client| self.watch(client).boxed_local()));
         clients.extend([
-            self.watch().boxed_local(),
             self.every(EVENT_INTERVAL, Self::record_event).boxed_local(),
             self.every(HOUR, Self::take_locks).boxed_local(),
             self.every(LOGIN_INTERVAL, Self::log_in).boxed_local(),
@@ -197,11 +205,10 @@ impl Load {
     }
 
     /// Watches the pods, and reopens the watch after an error.
-    async fn watch(&self) -> Infallible {
+    async fn watch(&self, client: &Client) -> Infallible {
         loop {
-            let mut watch = self
-                .client
-                .watch(&WatchRequest::new(b"/registry/pods/", b"/registry/pods0"));
+            let mut watch =
+                client.watch(&WatchRequest::new(b"/registry/pods/", b"/registry/pods0"));
             while let Some(Ok(update)) = watch.next().await {
                 add(&self.events, update.events.len());
             }
