@@ -167,10 +167,12 @@ impl Timeline {
         worked?;
         if timeline.settling == Settling::NotAsked {
             let mut last = sampler.sample();
-            last.written_bytes = DiskCounters::settled(folder)?.since(sampler.before).bytes;
+            timeline.disk = DiskCounters::settled(folder)?.since(sampler.before);
+            last.written_bytes = timeline.disk.bytes;
             timeline.samples.push(last);
+        } else {
+            timeline.disk = DiskCounters::now(folder).since(sampler.before);
         }
-        timeline.disk = DiskCounters::now(folder).since(sampler.before);
         Ok(timeline)
     }
 
