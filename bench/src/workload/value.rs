@@ -295,7 +295,11 @@ mod tests {
             assert!(check(&value[1..], sizes, 7).is_err());
             assert!(check(&value[..value.len() - 1], sizes, 7).is_err());
             let bits = value.len() * 8;
-            for bit in (0..bits).filter(|bit| *bit < 4000 || *bit >= bits - 8) {
+            // Checking a real value is slow, so only a sample of its inner bits is flipped.
+            let is_tried = |bit: &usize| {
+                sizes.corpus.is_none() || !(256..bits - 8).contains(bit) || bit.is_multiple_of(199)
+            };
+            for bit in (0..bits).filter(is_tried) {
                 value[bit / 8] ^= 1 << (bit % 8);
                 assert!(check(&value, sizes, 7).is_err(), "bit {bit} of {sizes}");
                 value[bit / 8] ^= 1 << (bit % 8);

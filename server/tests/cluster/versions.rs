@@ -11,7 +11,9 @@ use varve_protocol::peer::{Channel, PeerHello, encode_hello};
 use varve_types::{ApiError, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 use crate::common::http::{Answer, begin_as};
-use crate::common::{Cluster, Member, free_port, run_varvectl, varvectl, wait_for_version};
+use crate::common::{
+    Cluster, Member, free_port, has_version, run_varvectl, varvectl, wait_for_version,
+};
 
 const FIRST_RELEASE: &str = "HTTP/1.0 404 Not Found\r\n\r\n404 page not found\n";
 pub(super) const SECOND_RELEASE: &str = "HTTP/1.0 200 OK\r\n\r\nearly-compaction";
@@ -176,11 +178,6 @@ fn log_in(member: &Member) {
     assert_eq!(Answer::after(request).status, 200);
 }
 
-fn assert_version(member: &Member, version: u8) {
-    let sample = format!("varve_cluster_version{{cluster_version=\"{version}\"}} 1");
-    assert!(member.get("/metrics").1.contains(&sample), "{sample}");
-}
-
 /// Starts two members behind proxies, which drop each features request.
 fn start_behind_filters() -> Cluster {
     let carry = |from: &TcpStream, to: &TcpStream| {
@@ -225,7 +222,7 @@ fn a_new_cluster_has_the_newest_version_once_authentication_is_enabled() {
     cluster.spawn(1);
     cluster.wait_healthy();
     enable_auth(&cluster.members[0]);
-    assert_version(&cluster.members[0], 6);
+    assert!(has_version(&cluster.members[0], 6));
 }
 
 #[test]
@@ -249,7 +246,7 @@ fn a_restored_cluster_has_the_newest_version_once_it_issues_a_token() {
     }
     cluster.wait_healthy();
     log_in(&cluster.members[0]);
-    assert_version(&cluster.members[0], 6);
+    assert!(has_version(&cluster.members[0], 6));
 }
 
 #[test]
@@ -257,7 +254,7 @@ fn authentication_works_although_the_members_never_agree_on_a_version() {
     let cluster = start_behind_filters();
     enable_auth(&cluster.members[0]);
     log_in(&cluster.members[0]);
-    assert_version(&cluster.members[0], 1);
+    assert!(has_version(&cluster.members[0], 1));
 }
 
 #[test]

@@ -579,12 +579,16 @@ pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
+/// Returns whether the member is at this cluster version.
+pub fn has_version(member: &Member, version: u8) -> bool {
+    let sample = format!("varve_cluster_version{{cluster_version=\"{version}\"}} 1");
+    member.get("/metrics").1.contains(&sample)
+}
+
 /// Waits until all these members have applied a cluster version.
 pub fn wait_for_version(members: &[Member], version: u8) {
-    let sample = format!("varve_cluster_version{{cluster_version=\"{version}\"}} 1");
-    wait_until(&sample, || {
-        let has_it = |member: &Member| member.get("/metrics").1.contains(&sample);
-        members.iter().all(has_it)
+    wait_until(&format!("cluster version {version}"), || {
+        members.iter().all(|member| has_version(member, version))
     });
 }
 
