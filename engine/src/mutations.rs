@@ -118,6 +118,8 @@ pub enum Mutation {
     /// If a vacuum is requested during a step of another vacuum, the new vacuum takes over that
     /// step's result, and truncates the file at page 0.
     VacuumReplaced,
+    /// A bulk load does not wait for the batches that were submitted before it.
+    LoadOvertakes,
 }
 
 impl Mutation {

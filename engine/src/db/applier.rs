@@ -170,7 +170,9 @@ impl<S: BatchStore> Machine for Batches<S> {
 
     fn apply(&mut self, jobs: &mut VecDeque<Self::Job>) -> Result<()> {
         self.try_apply(jobs).inspect_err(|error| {
-            if !error.is_no_space() {
+            if error.is_no_space() {
+                self.gate.note_full_store();
+            } else {
                 self.fail(error, jobs);
             }
         })

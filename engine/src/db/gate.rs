@@ -18,7 +18,9 @@ use super::pending::{Pending, Waiter};
 use crate::backend::{Backend, CheckpointReason, VacuumExtent, memory};
 use crate::disk::DiskError;
 use crate::threads::{self, Condvar, Mutex, lock};
-use crate::tuning::{CHECKPOINT_CHECK_BYTES, VACUUM_CALLER_POLL_INTERVAL};
+use crate::tuning::{
+    CHECKPOINT_CHECK_BYTES, FULL_DISK_RETRY_INTERVAL, VACUUM_CALLER_POLL_INTERVAL,
+};
 use crate::wal::{FIRST_LSN, Group, LogQueue, Lsn, WalStats};
 
 /// Capacity of the pool of log buffers (`Group`) that are kept for reuse.
@@ -62,6 +64,10 @@ struct Flow<T> {
     /// The queues to the store's threads. `None` if the store is read-only or being closed.
     queues: Option<Queues<T>>,
     in_flight_bytes: usize,
+    /// The bytes of all batches that were applied since the store was opened.
+    applied_bytes: u64,
+    /// Whether the next batch waits for space in the store.
+    is_store_full: bool,
     /// The backpressure limit in bytes that is derived from free disk space ([`FREE_DIVISOR`]). It applies
     /// separately to the WAL's length and to the write batches that are not applied yet.
     room_bytes: u64,
@@ -111,6 +117,8 @@ impl<T> Gate<T> {
             flow: Mutex::new(Flow {
                 queues,
                 in_flight_bytes: 0,
+                applied_bytes: 0,
+                is_store_full: false,
                 room_bytes: MIN_ROOM_BYTES,
                 unseen_bytes: 0,
                 spare_groups: Vec::new(),
@@ -150,6 +158,29 @@ impl<T> Gate<T> {
         let is_busy = |flow: &mut Flow<T>| flow.in_flight_bytes > 0 && flow.stopped.is_none();
         drop(self.room.wait_while(lock(&self.flow), is_busy));
         self.check_writable()
+    }
+
+    /// Waits until the batches submitted before this call are applied. Later ones do not prolong
+    /// the wait. Returns false if it gives up, because the disk is full or the store has stopped.
+    pub(super) fn await_earlier_batches(&self) -> bool {
+        let mut flow = lock(&self.flow);
+        let end = flow.applied_bytes + flow.in_flight_bytes as u64;
+        // Space may have returned since the last attempt, so a batch gets the time for another.
+        let retried_at = threads::now() + 2 * FULL_DISK_RETRY_INTERVAL;
+        while flow.applied_bytes < end {
+            let is_full = flow.is_store_full || self.log.low_space.load(Ordering::Relaxed) > 0;
+            if flow.stopped.is_some() || is_full && threads::now() >= retried_at {
+                return false;
+            }
+            let waited = self.room.wait_timeout(flow, FULL_DISK_RETRY_INTERVAL);
+            (flow, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        }
+        true
+    }
+
+    /// Notes that the next batch waits for space in the store.
+    pub(super) fn note_full_store(&self) {
+        lock(&self.flow).is_store_full = true;
     }
 
     /// Fails if the store is read-only or has stopped.
@@ -219,6 +250,8 @@ impl<T> Gate<T> {
     pub(super) fn applied(&self, bytes: usize, groups: Vec<Group>) {
         let mut flow = lock(&self.flow);
         flow.in_flight_bytes = flow.in_flight_bytes.saturating_sub(bytes);
+        flow.applied_bytes += bytes as u64;
+        flow.is_store_full = false;
         for mut group in groups {
             if flow.spare_groups.len() < SPARE_GROUPS && group.bytes() <= SPARE_GROUP_BYTES {
                 group.clear();

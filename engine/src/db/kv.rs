@@ -201,7 +201,8 @@ impl Kv {
     ///
     /// This is the fastest way to fill a map. The entries are not logged, so each byte is
     /// written once. If their keys are above all keys of the map, they fill whole pages.
-    /// Existing keys get the new value.
+    /// Existing keys get the new value. Batches that were [submitted](Kv::submit) earlier take
+    /// effect first.
     ///
     /// The load is not atomic: entries become visible a few thousand at a time, and other writes
     /// may take effect in between. After an error or a crash, the map contains the entries up to
@@ -287,6 +288,7 @@ impl Kv {
     /// # Errors
     /// Returns the errors of [`Db::backup`](super::Db::backup).
     pub fn backup(&self, to: impl AsRef<Path>) -> Result<()> {
+        self.store.gate().await_earlier_batches();
         let state = self.snapshot()?.state;
         self.check()?; // The copy's new checksums would hide any damage.
         backup::write(&*state, to.as_ref(), &self.options, identity::KV)
@@ -297,6 +299,7 @@ impl Kv {
     /// # Errors
     /// Returns the errors of [`Db::checkpoint`](super::Db::checkpoint).
     pub fn checkpoint(&self) -> Result<()> {
+        self.store.gate().await_earlier_batches();
         self.store.gate().checkpoint().map(drop)
     }
 
@@ -306,6 +309,7 @@ impl Kv {
     /// Those [of writes](super::DbError#errors-of-writes), and a full disk.
     pub fn vacuum(&self) -> Result<()> {
         self.turns.check()?;
+        self.store.gate().await_earlier_batches();
         self.store.gate().vacuum(self.path())
     }
 

@@ -3,8 +3,13 @@
 //! The entries go directly into the tree ([`crate::backend::Batch::append`]), and checkpoints
 //! make them durable. So each byte is written once.
 //!
-//! Invariant: a load does not change the lsn up to which the store is applied. So after a
-//! crash, the next open replays the same batches as without the load.
+//! Invariants:
+//! 1. A load does not change the lsn up to which the store is applied. So after a crash, the next
+//!    open replays the same batches as without the load.
+//! 2. An entry is published only after the batches that were submitted before it was read. They
+//!    would otherwise overwrite or delete it, at once or in a replay.
+
+use std::io::ErrorKind;
 
 use super::batch::{WriteBatch, check_key, check_value};
 use super::error::{DbError, Result};
@@ -12,6 +17,8 @@ use super::gate::Gate;
 use super::kv::Kv;
 use super::table::UNNAMED;
 use crate::backend::{Backend, PackedEntries, memory};
+use crate::disk::DiskError;
+use crate::mutations::{Mutation, is_on};
 use crate::tuning::{LOAD_BATCH_BYTES, LOAD_CHECKPOINT_BYTES};
 
 /// Puts `entries` with ascending keys, as [`Kv::load_sorted`]. Holds no lock while the iterator
@@ -53,9 +60,14 @@ where
 
 /// Publishes the buffered entries of a bulk load as one batch, and empties `part`.
 fn publish(part: &mut PackedEntries, kv: &Kv) -> Result<()> {
-    let _turn = kv.turns.shared()?;
     let gate = kv.store.gate();
+    let is_next = is_on(Mutation::LoadOvertakes) || gate.await_earlier_batches();
+    let _turn = kv.turns.shared()?;
     gate.check_writable()?;
+    if !is_next {
+        let full = ErrorKind::StorageFull.into();
+        return Err(DiskError::io("load into", kv.path(), 0, full).into());
+    }
     let backend = &**gate.backend();
     if backend.name() == memory::NAME {
         log(part, gate)?

@@ -91,6 +91,8 @@
 //! 5. A batch that hits a damaged page fails without affecting other batches. Its writer gets the
 //!    error only after a checkpoint has advanced past the batch, so no later open applies it.
 //! 6. The directory stays locked until the database and the last of its readers are dropped.
+//! 7. A write that bypasses the log, which is a load or a large transaction, takes effect after all
+//!    batches that were submitted before it.
 
 mod applier;
 mod backup;

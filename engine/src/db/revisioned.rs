@@ -232,6 +232,9 @@ impl Db {
     /// Queues a batch without waiting for the disk. Batches take effect in the order in which
     /// they are submitted. Waits while a limit of [`Options`] is exceeded.
     ///
+    /// A later checkpoint, backup or vacuum includes the batch, unless the disk is too full for it
+    /// or the store has stopped. Reads do not wait for it.
+    ///
     /// # Errors
     /// Those [of writes](super::DbError#errors-of-writes). [`Pending::wait`] reports the failures
     /// that come later.
@@ -319,6 +322,7 @@ impl Db {
     /// [`DbError::ReadOnly`], or [`DbError::Backend`] if the disk is full or fails. No acknowledged
     /// write is lost.
     pub fn checkpoint(&self) -> Result<()> {
+        self.store.gate().await_earlier_batches();
         self.store.gate().checkpoint().map(drop)
     }
 
@@ -346,6 +350,7 @@ impl Db {
     /// engine `memory`. [`DbError::Backend`] or [`DbError::Wal`] if a disk fails or is full, or if
     /// the store is damaged. The incomplete copy is removed.
     pub fn backup(&self, to: impl AsRef<Path>) -> Result<()> {
+        self.store.gate().await_earlier_batches();
         let backend = self.store.gate().backend();
         let state = backend.snapshot()?;
         backend.check()?; // The copy's new checksums would hide any damage.
@@ -359,8 +364,9 @@ impl Db {
     /// # Errors
     /// Those [of writes](super::DbError#errors-of-writes), and a full disk.
     pub fn vacuum(&self) -> Result<()> {
-        // Compacted history frees its space only once it has been physically removed.
         let gate = self.store.gate();
+        gate.await_earlier_batches();
+        // Compacted history frees its space only once it has been physically removed.
         let compacted = self.view().compacted();
         gate.await_maintenance(self.path(), || {
             let view = self.view();

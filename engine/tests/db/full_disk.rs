@@ -114,3 +114,24 @@ fn a_vacuum_right_after_a_compaction_reclaims_the_space_of_the_compacted_history
     db.vacuum().unwrap();
     assert!(db.stats().file_bytes < 2 << 20, "{:?}", db.stats());
 }
+
+#[test]
+fn behind_a_batch_that_never_finds_space_a_load_fails_and_a_backup_succeeds() {
+    let fills: [fn(&SimDisk); 2] = [
+        |disk| disk.inject(full_from(0)),
+        |disk| disk.set_capacity(Some(disk.used_bytes())),
+    ];
+    for fill in fills {
+        let disk = SimDisk::new();
+        let kv = kv_on(&disk).unwrap();
+        kv.put(b"before", b"").unwrap();
+        fill(&disk);
+        let pending = kv.submit(&puts(0..6000, 12)).unwrap();
+        let error = kv.load_sorted([("later", "")]).unwrap_err();
+        assert!(error.is_no_space(), "{error}");
+        let dir = tempfile::tempdir().unwrap();
+        kv.backup(dir.path().join("backup")).unwrap();
+        assert!(!pending.is_done());
+        assert_eq!(kv.iter().unwrap().count(), 1);
+    }
+}

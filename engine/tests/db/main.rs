@@ -22,6 +22,7 @@ mod full_disk;
 mod hooked;
 mod load;
 mod locks;
+mod order;
 mod paths;
 mod read_only;
 mod reads;

@@ -82,7 +82,7 @@ impl<'w> Caller<'w> {
             (..95, Store::Db(db)) => self.compact(db),
             (_, Store::Db(_)) => self.read_history(store),
             (..95, Store::Kv(kv)) => self.transact(kv),
-            (_, Store::Kv(kv)) => self.load(kv),
+            (_, Store::Kv(kv)) => self.load(store, kv),
         }
     }
 
@@ -176,7 +176,6 @@ impl<'w> Caller<'w> {
     /// Commits or drops a transaction. A few are too large for the log, so that a checkpoint commits them.
     fn transact(&mut self, kv: &Kv) {
         coverage::call("transaction");
-        self.await_pending();
         let change = Change::random(&mut self.random);
         let is_large = self.random.chance(15) && !self.world.may_fill_up;
         let transaction = kv.begin_write().expect("a transaction");
@@ -196,18 +195,22 @@ impl<'w> Caller<'w> {
         if self.has_succeeded("a transaction", apply()) && self.random.chance(80) {
             self.expect(&change);
             transaction.commit().expect("a commit");
+            self.await_pending();
             self.acknowledge(0);
         }
     }
 
-    /// Loads a few entries, which the store publishes together.
-    fn load(&mut self, kv: &Kv) {
+    /// Loads a few entries, which the store publishes together. A batch is often still in flight.
+    fn load(&mut self, store: &Store, kv: &Kv) {
         let change = Change::random(&mut self.random);
         if matches!(change, Change::Put(..)) && !self.world.may_fill_up {
+            if self.random.chance(50) {
+                self.submit(store);
+            }
             coverage::call("load");
-            self.await_pending();
             let entries = change.entries(self.number, self.expect(&change));
             kv.load_sorted(entries).expect("a load");
+            self.await_pending();
             self.acknowledge(0);
         }
     }

@@ -97,3 +97,11 @@ fn the_schedule_search_catches_a_new_vacuum_that_adopts_the_result_of_the_previo
     let failure = failure.expect("a seed finds it");
     assert!(failure.contains("refusing to truncate"), "{failure}");
 }
+
+#[test]
+fn the_schedule_search_catches_a_load_that_overtakes_an_earlier_batch() {
+    let bug = Some(Mutation::LoadOvertakes);
+    let failure = (0..COVERING_SEEDS).find_map(|seed| explore(seed, bug).err());
+    let failure = failure.expect("a seed finds it");
+    assert!(failure.contains("finds state"), "{failure}");
+}
