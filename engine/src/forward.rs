@@ -41,6 +41,7 @@ macro_rules! forward_upkeep {
             fn scrub_position(&self) -> Vec<u8>;
             fn resume_scrub(&self, position: &[u8]);
             fn damage(&self) -> $crate::backend::Damage;
+            fn suspect_damage(&self);
         }
     };
 }

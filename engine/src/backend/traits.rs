@@ -130,6 +130,11 @@ pub trait Backend: Send + Sync {
         Damage::default()
     }
 
+    /// Tells the engine of damage that it may not see itself: a scrub of its entries has found it,
+    /// or an earlier process, and a cache may hide it. Later values must be readable without the
+    /// values that are stored now.
+    fn suspect_damage(&self) {}
+
     // ---- Optional: when the engine needs free space, a checkpoint or a vacuum. ----
 
     /// Whether the disk is full, and only [the reserve](Batch::use_reserve) has free space. The

@@ -54,7 +54,13 @@ pub(super) fn open<S: BatchStore>(
     make: impl FnOnce(Arc<dyn Backend>) -> Result<S>,
 ) -> Result<OpenStore<S::Output>> {
     let directory = Directory::open(access, dir, options)?;
-    let (store, wal) = recovery::open(&directory, options, identity, make)?;
+    let scrubber = scrubber(&directory, options, identity);
+    let (store, wal) = recovery::open(&directory, options, identity, |backend| {
+        if let Some(scrubber) = &scrubber {
+            scrubber.warn_of_known_damage(&*backend);
+        }
+        make(backend)
+    })?;
     let backend = Arc::clone(store.backend());
     let Some(wal) = wal else {
         return Ok(OpenStore::new(Gate::new(None, backend, options), directory));
@@ -88,12 +94,7 @@ pub(super) fn open<S: BatchStore>(
     open.spawn_task("apply", Applier::new(batches, job_queue))?;
     let upkeep = upkeep::task(gate, upkeep_queue, directory);
     open.spawn_task("checkpoint", upkeep)?;
-    if let Some(scrubber) = Scrubber::new(options.scrub_interval) {
-        let Directory { disk, wal, .. } = &open.directory;
-        let mut scrubber = scrubber.with_bookmark(Arc::clone(disk), wal);
-        if identity == identity::DB {
-            scrubber = scrubber.with_checksums(mvcc::entry_checksum);
-        }
+    if let Some(scrubber) = scrubber {
         let (stop, stopped) = bounded(0);
         let stats = scrubber.stats();
         let backend = move || Arc::clone(&backend);
@@ -105,6 +106,16 @@ pub(super) fn open<S: BatchStore>(
         open.scrub = Some((stats, stop));
     }
     Ok(open)
+}
+
+/// Returns the store's scrubber, unless the options turn it off or the store is read-only.
+fn scrubber(directory: &Directory, options: &Options, identity: Identity) -> Option<Scrubber> {
+    let Directory { disk, wal, .. } = directory;
+    let mut scrubber = Scrubber::new(options.scrub_interval).filter(|_| !disk.is_frozen())?;
+    if identity == identity::DB {
+        scrubber = scrubber.with_checksums(mvcc::entry_checksum);
+    }
+    Some(scrubber.with_bookmark(Arc::clone(disk), wal))
 }
 
 impl<T: Send + 'static> OpenStore<T> {

@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use varve_engine::db::{Db, DbError, Kv, Options};
 use varve_engine::disk::{Disk, SimDisk};
@@ -20,6 +21,7 @@ mod footprint;
 mod full_disk;
 #[path = "../hooked/mod.rs"]
 mod hooked;
+mod known_damage;
 mod load;
 mod locks;
 mod order;
@@ -72,6 +74,14 @@ fn kv_on(disk: &SimDisk) -> Result<Kv, DbError> {
 
 fn value(db: &Db, key: &[u8]) -> Option<Vec<u8>> {
     db.get(key).unwrap().map(|kv| kv.value)
+}
+
+fn until(what: &str, is_so: impl Fn() -> bool) {
+    let start = Instant::now();
+    while !is_so() {
+        assert!(start.elapsed() < Duration::from_secs(30), "never {what}");
+        std::thread::sleep(Duration::from_millis(1));
+    }
 }
 
 /// Returns `path` and everything below it, sorted.

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use varve_engine::btree::inspect::{Inspector, MetaPage};
 use varve_engine::db::{Db, Kv, Options};
@@ -11,7 +11,7 @@ use varve_engine::disk::{Disk, SimDisk};
 use varve_types::KeyRange;
 
 use crate::hooked::HookedDisk;
-use crate::{db_on, dir, options};
+use crate::{db_on, dir, options, until};
 
 /// A disk on which syncs of the store's file block while the test holds the lock `turn`.
 struct SlowDisk {
@@ -23,14 +23,6 @@ struct SlowDisk {
 fn put(db: &Db, numbers: std::ops::Range<u32>) {
     for number in numbers {
         db.put(&number.to_be_bytes(), &[0; 500]).unwrap();
-    }
-}
-
-fn until(what: &str, is_so: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !is_so() {
-        assert!(start.elapsed() < Duration::from_secs(30), "never {what}");
-        std::thread::sleep(Duration::from_millis(1));
     }
 }
 

@@ -279,6 +279,7 @@ impl Threads {
             log_reader,
         } = parts;
         if let Some(scrubber) = &scrubber {
+            scrubber.warn_of_known_damage(&*shared.current.load().backend);
             let _ = shared.scrub.set(scrubber.stats());
         }
         let (stop_scrub, scrub_queue) = channel::bounded(0);

@@ -32,6 +32,8 @@
 //! 1. A state has the base of each of its values, and all ancestors of that base.
 //! 2. No value is more than 256 times as long as its stored form.
 //! 3. Damaged bytes in a base or a delta give an error, never a wrong value.
+//! 4. Once any damage is known, no new value is a delta. A cached base may be the only intact copy,
+//!    and the place of the damage does not tell which bases it has hit.
 
 mod bases;
 mod delta;
@@ -61,7 +63,7 @@ use super::{
 };
 use crate::forward::forward;
 use crate::threads::{Mutex, lock};
-use bases::BaseCache;
+use bases::{Base, BaseCache, BaseId};
 use ledger::Ledger;
 use read::Compressed;
 use write::{CompressedBatch, Writer};
@@ -312,6 +314,8 @@ struct Layer {
     codec: Codec,
     cache: BaseCache,
     counters: Counters,
+    /// Whether damage is known anywhere in the store.
+    is_damaged: AtomicBool,
 }
 
 /// The counts for [`ValueStats`] since the store was opened.
@@ -329,7 +333,20 @@ impl Layer {
             codec,
             cache: BaseCache::default(),
             counters: Counters::default(),
+            is_damaged: AtomicBool::new(false),
         })
+    }
+
+    /// Returns a base that a value in `read` refers to. Fails if it is missing or damaged.
+    fn base(&self, read: &(impl Read + ?Sized), id: BaseId) -> Result<Base> {
+        let base = self.cache.get(read, id);
+        base.inspect_err(|error| self.note_if_damage(error))
+    }
+
+    fn note_if_damage(&self, error: &BackendError) {
+        if error.is_damage() {
+            self.is_damaged.store(true, Ordering::Relaxed);
+        }
     }
 }
 
@@ -377,6 +394,10 @@ impl Engine {
         ledger.ok().flatten().unwrap_or_default()
     }
 
+    fn is_damaged(&self) -> bool {
+        self.layer.is_damaged.load(Ordering::Relaxed) || self.inner.damage().places > 0
+    }
+
     fn wants_sweep(&self, is_idle: bool) -> bool {
         let ledger = self.ledger();
         let may_free = ledger.base_bytes().min(ledger.dropped_bytes) > 0;
@@ -403,11 +424,16 @@ impl Backend for Engine {
     }
 
     fn check(&self) -> Result<CheckReport> {
-        let report = self.inner.check();
+        let mut report = self.inner.check();
         if self.is_marked.load(Ordering::SeqCst) {
-            self.uncached()?.check_values()?;
+            report = self.uncached()?.check_values().and(report);
         }
-        report
+        report.inspect_err(|error| self.layer.note_if_damage(error))
+    }
+
+    fn suspect_damage(&self) {
+        self.layer.is_damaged.store(true, Ordering::Relaxed);
+        self.inner.suspect_damage();
     }
 
     fn value_stats(&self) -> ValueStats {

@@ -56,7 +56,7 @@ impl<T: Deref<Target: Read>> Compressed<T> {
             }
             Some(Body::Lz4 { length, block }) => form::unpack_lz4(block, length, out),
             Some(Body::Delta(delta)) => {
-                let base = self.layer.cache.get(&*self.inner, delta.base)?;
+                let base = self.layer.base(&*self.inner, delta.base)?;
                 delta.apply(&base, out)
             }
             None => None,

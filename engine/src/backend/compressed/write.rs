@@ -96,7 +96,9 @@ impl<'b> CompressedBatch<'b> {
             _ if value.len() < MIN_DELTA_BYTES || codec.skips(tree) => None,
             Method::Plain => None,
             Method::Delta if looks_random(&value[PEEKED_BYTES..]) => None,
-            Method::Delta if value.len() <= MAX_BASE_BYTES => self.as_delta(key, value, former)?,
+            Method::Delta if value.len() <= MAX_BASE_BYTES && !self.engine.is_damaged() => {
+                self.as_delta(key, value, former)?
+            }
             Method::Delta | Method::Lz4 => form::lz4(codec.prefix(), value),
         };
         let escaped = || [codec.prefix(), &[ESCAPED], value].concat();
@@ -120,7 +122,7 @@ impl<'b> CompressedBatch<'b> {
             if Some(id) != former {
                 read.peek(OWN_TREE, &bases::key_of(id)).ok()??;
             }
-            layer.cache.get(read, id).ok()
+            layer.base(read, id).ok()
         };
         let stored_id = self.ledger.unwrap_or_default().next_id;
         let new_id = stored_id.max(self.writer.next_id);
@@ -156,11 +158,14 @@ impl<'b> CompressedBatch<'b> {
         value: &[u8],
         former: Option<BaseId>,
     ) -> Result<Option<Vec<u8>>> {
+        // The search itself may find damage, in an ancestor of the base that it then chooses.
+        let choice = self.choose(key, value, former);
+        let choice = choice.filter(|_| !self.engine.is_damaged());
         let Some(Choice {
             base,
             delta,
             to_store,
-        }) = self.choose(key, value, former)
+        }) = choice
         else {
             return Ok(None);
         };
@@ -467,7 +472,7 @@ impl Batch for CompressedBatch<'_> {
             let former = stored.and_then(|it| Some(self.store.delta_in(tree, &it)?.base));
             // The search threads read only the cache, so the base is loaded here.
             if let Some(id) = former {
-                cache.get(&*self.store.inner, id).ok()?;
+                self.engine.layer.base(&*self.store.inner, id).ok()?;
             }
             Some(Expected { key, value, former })
         });

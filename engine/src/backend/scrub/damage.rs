@@ -50,6 +50,11 @@ impl DamageLog {
         damage.first.get_or_insert_with(|| what.to_string());
     }
 
+    /// Returns whether `place` is among the remembered places.
+    pub(crate) fn has(&self, place: u64) -> bool {
+        lock(&self.found).0.contains(&place)
+    }
+
     /// Returns the damage noted so far.
     pub fn damage(&self) -> Damage {
         lock(&self.found).1.clone()

@@ -211,6 +211,14 @@ impl Scrubber {
         Self { checksums, ..self }
     }
 
+    /// Calls [`Backend::suspect_damage`] if the bookmark tells of damage. Call it before the first
+    /// write, which includes the replay of the log.
+    pub fn warn_of_known_damage(&self, backend: &dyn Backend) {
+        if self.is_rechecking {
+            backend.suspect_damage();
+        }
+    }
+
     /// Returns the progress.
     pub fn stats(&self) -> Arc<ScrubStats> {
         Arc::clone(&self.stats)
@@ -293,19 +301,19 @@ impl Scrubber {
             Stage::Entries(scan) => scan.step(SCRUB_STEP_BYTES),
             Stage::Log(log) => return log_step(log, wal, budget, &self.stats),
         };
-        self.after_store_step(step)
+        self.after_store_step(backend, step)
     }
 
     fn begin_scan(&mut self, backend: &dyn Backend) -> ScrubStep {
         let scan = EntryScan::begin(backend, self.checksums);
         let begun = scan.map(|scan| self.stage = Stage::Entries(scan));
-        self.after_store_step(begun.map(|()| ScrubStep::default()))
+        self.after_store_step(backend, begun.map(|()| ScrubStep::default()))
     }
 
     /// Advances to the log stage if the store has been read completely, or if its entries cannot be
     /// read.
-    fn after_store_step(&mut self, step: Result<ScrubStep>) -> ScrubStep {
-        let mut step = step.unwrap_or_else(|error| self.failed(error));
+    fn after_store_step(&mut self, backend: &dyn Backend, step: Result<ScrubStep>) -> ScrubStep {
+        let mut step = step.unwrap_or_else(|error| self.failed(backend, error));
         if std::mem::take(&mut step.is_finished) {
             self.stage = Stage::Log(LogScrub::default());
         }
@@ -313,12 +321,13 @@ impl Scrubber {
     }
 
     /// Converts the error of an entry scan into that scan's final step.
-    fn failed(&mut self, error: BackendError) -> ScrubStep {
+    fn failed(&mut self, backend: &dyn Backend, error: BackendError) -> ScrubStep {
         let mut step = ScrubStep {
             is_finished: true,
             ..ScrubStep::default()
         };
         if entries::is_unreadable(&error) {
+            backend.suspect_damage();
             self.stats.remember_damage();
             self.stats.entry_damage.note(0, &error);
             step.damage.push(error);

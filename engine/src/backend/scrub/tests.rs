@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{EntryChecksum, Scrubber};
 use crate::backend::memory::Memory;
-use crate::backend::{Applied, Backend, TreeId};
+use crate::backend::{Applied, Backend, TreeId, compressed};
 use crate::btree::{Btree, Options};
 use crate::disk::{Disk, OpenMode, SimDisk};
 use crate::tuning::SCRUB_MIN_STEP_INTERVAL;
@@ -20,7 +20,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// A store, a log and their scrubber, which the test drives step by step.
 struct Process {
-    store: Box<dyn Backend>,
+    store: Arc<dyn Backend>,
     wal: Wal,
     scrubber: Scrubber,
 }
@@ -44,7 +44,7 @@ impl Process {
         let visit = &mut |_, _, _: &[u8]| ();
         let opened = Wal::open_from(50 * 4096, disk.clone(), log, config, identity, visit);
         Self {
-            store: Box::new(store),
+            store: Arc::new(store),
             wal: opened.unwrap().0,
             scrubber: Scrubber::new(DAY).unwrap().with_bookmark(disk, log),
         }
@@ -164,7 +164,7 @@ fn damage_that_a_read_finds_in_scrubbed_data_is_found_again_after_a_restart() {
 fn a_checksum_mismatch_over_all_entries_makes_the_scrub_run_unthrottled_after_a_restart() {
     let disk = filled_disk();
     let mut process = Process::start(&disk);
-    process.store = Box::new(Memory::new());
+    process.store = Arc::new(Memory::new());
     process.scrubber = process.scrubber.with_checksums(|entries| {
         let hash = |_, _: &[u8], _: &[u8]| 0;
         let sum = 1;
@@ -178,6 +178,26 @@ fn a_checksum_mismatch_over_all_entries_makes_the_scrub_run_unthrottled_after_a_
     let first_bytes = process.scrubber.stats.pass_bytes.load(Relaxed);
     assert_eq!(first_bytes, 0);
     assert_eq!(process.finish_pass(), SCRUB_MIN_STEP_INTERVAL);
+}
+
+#[test]
+fn a_store_writes_no_delta_after_a_scrub_of_its_entries_has_found_damage() {
+    let put = |store: &dyn Backend, tree, key: &[u8], value: &[u8]| {
+        let mut batch = store.begin().unwrap();
+        batch.put(TreeId(tree), key, value).unwrap();
+        batch.publish(Applied::default()).unwrap();
+    };
+    let engine = Arc::new(Memory::new());
+    let mut process = Process::start(&filled_disk());
+    process.store = compressed::wrap_with_deltas(engine.clone()).unwrap();
+    put(&*process.store, 1, b"old", &value(0));
+    put(&*engine, 7, b"d\0\0\0\0\0\0\0\x01", b"not the first base");
+    process.finish_pass();
+    assert_eq!(process.damaged_places(), 1);
+    put(&*process.store, 1, b"new", &value(0));
+    let reopened = compressed::wrap_with_deltas(engine).unwrap();
+    let snapshot = reopened.snapshot().unwrap();
+    assert_eq!(snapshot.get(TreeId(1), b"new").unwrap().unwrap(), value(0));
 }
 
 #[test]

@@ -421,6 +421,10 @@ impl Space {
         self.segments.tail_trailer = trailer;
     }
 
+    pub(crate) fn abandon_tail(&mut self) {
+        self.segments.abandon_tail();
+    }
+
     pub(crate) fn has_run_before(&self, pages: u64, cut: PageNumber) -> bool {
         self.free.pages().peek_run(pages, cut.0).is_some()
     }

@@ -7,7 +7,7 @@
 //! - Published bytes of a segment never change. Only the *tail*, the newest segment, grows.
 //! - Exactly one cell refers to a live value, so a segment is free when its live bytes reach 0.
 //! - A segment that existed when the store was opened is verified before it grows. A full one never
-//!   grows.
+//!   grows. Neither does one that was found damaged, because its values share one checksum.
 //! - A trailer does not count as published bytes. If the batch that wrote it is dropped, or cannot
 //!   allocate the next segment, later values may overwrite it.
 
@@ -124,6 +124,11 @@ impl Segments {
 
     pub(crate) fn tail(&self) -> Option<(usize, Segment)> {
         self.tail.map(|index| (index, self.table[index]))
+    }
+
+    /// Makes the next value begin a new segment.
+    pub(crate) fn abandon_tail(&mut self) {
+        self.tail = None;
     }
 
     fn set(&mut self, index: usize, new: Segment) {

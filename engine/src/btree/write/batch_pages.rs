@@ -105,7 +105,9 @@ impl<'b> BatchPages<'b> {
         };
         let mut trailer = space.segments().tail_trailer;
         drop(space);
-        if self.page_file().verify_segment_once(index).is_err() {
+        let first = extent_of(index).page;
+        let is_damaged = self.page_file().damage_log().has(first.0);
+        if is_damaged || self.page_file().verify_segment_once(index).is_err() {
             return;
         }
         if trailer.is_none() {

@@ -376,6 +376,30 @@ fn the_check_lists_the_keys_lost_to_a_corrupt_base_and_they_can_be_overwritten()
 }
 
 #[test]
+fn no_value_refers_to_a_cached_base_after_a_check_or_a_read_has_found_damage() {
+    let discoveries: [fn(&Bench); 2] = [
+        |bench| _ = bench.store.check().unwrap_err(),
+        |bench| _ = bench.get(b"cold").unwrap_err(),
+    ];
+    for discover in discoveries {
+        let bench = Bench::on(Arc::new(Memory::new()), Method::Delta);
+        bench.put(b"cold", &object(0, 0));
+        let bench = bench.reopened();
+        bench.put(b"cached", &object(1, 0));
+        for key in [1, 2].map(bases::key_of) {
+            change(&*bench.engine, |batch| {
+                batch.put(OWN_TREE, &key, b"\0bad").unwrap()
+            });
+        }
+        discover(&bench);
+        for key in [&b"cached"[..], b"new"] {
+            bench.put(key, &object(1, 1));
+            assert_eq!(bench.reopened().get(key).unwrap(), object(1, 1));
+        }
+    }
+}
+
+#[test]
 fn a_delta_base_from_an_aborted_batch_is_not_reused() {
     let bench = Bench::new(Method::Delta);
     let mut dropped = bench.store.begin().unwrap();

@@ -1,0 +1,112 @@
+//! A value that is written after damage was found does not depend on the damaged bytes: neither on
+//! a delta base, nor on the checksum of the newest value segment.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use varve_engine::backend::conformance::Random;
+use varve_engine::db::{Db, Options};
+use varve_engine::disk::{Disk, OpenMode, SimDisk};
+
+use crate::hooked::HookedDisk;
+use crate::{db_with, dir, until, value};
+
+const ENGINES: [&str; 2] = ["btree", "btree:deltas=true"];
+/// Too long for a leaf, and too short for a delta.
+const MARKER: [u8; 120] = [b'M'; 120];
+
+fn options(engine: &str, scrub_interval: Duration) -> Options {
+    Options {
+        engine: engine.to_owned(),
+        scrub_interval,
+        ..crate::options()
+    }
+}
+
+fn tree() -> PathBuf {
+    dir().join("tree.btree")
+}
+
+fn object(number: u8) -> Vec<u8> {
+    let mut random = Random::new(1);
+    let common = (0..3000).map(|_| random.below(16) as u8);
+    common.chain([number]).collect()
+}
+
+/// Stores the first object. Returns the offset of one of its bytes, or of its base.
+fn put_first(db: &Db, disk: &SimDisk) -> u64 {
+    db.put(b"marker", &MARKER).unwrap();
+    db.put(&[0], &object(0)).unwrap();
+    db.checkpoint().unwrap();
+    let file = disk.open(&tree(), OpenMode::Existing).unwrap();
+    let mut bytes = vec![0; file.len().unwrap() as usize];
+    file.read_at(&mut bytes, 0).unwrap();
+    let marker = bytes.windows(MARKER.len()).position(|it| it == MARKER);
+    marker.unwrap() as u64 + 1000
+}
+
+fn put_later(db: &Db) {
+    for number in 1..5 {
+        db.put(&[number], &object(number)).unwrap();
+    }
+}
+
+fn assert_only_the_first_is_lost(disk: &SimDisk) {
+    let db = crate::db_on(disk).unwrap();
+    db.get(&[0]).unwrap_err();
+    for number in 1..5 {
+        assert_eq!(value(&db, &[number]), Some(object(number)));
+    }
+}
+
+#[test]
+fn values_written_after_a_scrub_or_a_check_has_found_damage_survive_a_restart() {
+    for engine in ENGINES {
+        for scrub_interval in [Duration::ZERO, Duration::from_millis(50)] {
+            let disk = SimDisk::new();
+            let db = db_with(&disk, options(engine, scrub_interval)).unwrap();
+            disk.corrupt(&tree(), put_first(&db, &disk), 1).unwrap();
+            if scrub_interval.is_zero() {
+                db.check().unwrap_err();
+            }
+            until("found", || db.damage().places > 0);
+            put_later(&db);
+            db.close().unwrap();
+            assert_only_the_first_is_lost(&disk);
+        }
+    }
+}
+
+#[test]
+fn a_replay_avoids_known_damage_that_the_page_cache_hides() {
+    const DAY: Duration = Duration::from_secs(86_400);
+    for engine in ENGINES {
+        let disk = SimDisk::new();
+        let db = db_with(&disk, options(engine, DAY)).unwrap();
+        let offset = put_first(&db, &disk);
+        drop(db);
+
+        // Only the scrub reads from the device.
+        let device = disk.crash_now(0);
+        device.corrupt(&tree(), offset, 1).unwrap();
+        let mut cached = HookedDisk::new(disk.clone(), "tree.btree");
+        cached.device = Some(device);
+        let cached: Arc<dyn Disk> = Arc::new(cached);
+        let db = Db::open_on(&cached, dir(), options(engine, Duration::from_millis(50))).unwrap();
+        until("found", || db.damage().places > 0);
+        drop(db);
+
+        // Without a scrub there is no checkpoint, so the next open replays these writes.
+        let db = db_with(&disk, options(engine, Duration::ZERO)).unwrap();
+        db.put(&[0], &object(9)).unwrap();
+        drop(db);
+        let db = db_with(&disk, options(engine, DAY)).unwrap();
+        db.close().unwrap();
+
+        disk.corrupt(&tree(), offset, 1).unwrap();
+        let db = crate::db_on(&disk).unwrap();
+        db.check().unwrap_err();
+        assert_eq!(value(&db, &[0]), Some(object(9)), "{engine}");
+    }
+}
