@@ -161,6 +161,29 @@ fn files_named_in_prose_exist() {
     assert_none(problems, "Name files that exist.");
 }
 
+/// The newest release is the one whose campaigns `fault-tests.md` shows. The version in `Cargo.toml`
+/// cannot tell, because it rises before the release has a commit.
+#[test]
+fn the_readme_pins_the_newest_release() {
+    let read = |path| fs::read_to_string(root().join(path)).unwrap();
+    let word_after = |path, marker: &str| {
+        let text = read(path);
+        let (_, rest) = text
+            .split_once(marker)
+            .unwrap_or_else(|| panic!("{path} must say {marker:?}"));
+        let word = rest.split_whitespace().next().unwrap();
+        word.trim_end_matches('.').to_owned()
+    };
+    let mut commit = word_after("papers/fault-tests.md", "Measured with commit");
+    let version = word_after("papers/README.md", &format!("{commit} is the release"));
+    // The baseline may be a later commit of the same release, with its final documents.
+    if let Some(baseline) = read(".ci/baseline").strip_prefix(&format!("{version} ")) {
+        commit = baseline.trim().to_owned();
+    }
+    let pin = format!("`rev = \"{commit}\"` for {version}");
+    assert!(read("README.md").contains(&pin), "README.md must say {pin}");
+}
+
 #[test]
 fn every_file_is_used() {
     let files = files(&[""]);

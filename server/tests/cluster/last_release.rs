@@ -9,7 +9,7 @@ use crate::common::load::{Load, assert_nothing_lost};
 use crate::common::{Cluster, run_varvectl, wait_for_version, wait_until};
 
 /// The highest cluster version of the last release.
-const LAST_VERSION: u8 = 5;
+const LAST_VERSION: u8 = 6;
 
 async fn upgrade(cluster: &mut Cluster, load: &Load) {
     for index in 0..3 {
