@@ -221,6 +221,30 @@ fn a_directory_with_a_compressed_log_opens_with_all_its_data() {
     );
 }
 
+/// The fixture is the data directory of release 4a24efe, which release f28ace1 has upgraded. It has
+/// two more puts: `zz1` is a delta in the store, and `zz2` exists only in the log.
+#[test]
+fn a_directory_of_cluster_version_6_with_deltas_opens_with_all_its_data() {
+    let release = Release {
+        commit: "f28ace1",
+        ..RELEASES[2]
+    };
+    let folder = tempfile::tempdir().unwrap();
+    Archive::new(release.file("killed.tar"))
+        .unpack(&folder)
+        .unwrap();
+    let (node, view) = release.open(folder.path(), (394, 340));
+    assert_eq!(node.handle().members().cluster_version().0, 6);
+    for key in ["zz1", "zz2"] {
+        let request = RangeRequest {
+            key: key.as_bytes(),
+            ..RangeRequest::default()
+        };
+        let value = "a long value,".repeat(200) + key;
+        assert_eq!(view.range(&request).unwrap().kvs[0].value, value.as_bytes());
+    }
+}
+
 /// Each upgrade step is durable when it returns, so the test covers every state that a killed
 /// process can leave.
 #[test]
