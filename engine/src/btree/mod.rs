@@ -265,6 +265,6 @@ impl Backend for Btree {
     }
 
     fn suspect_damage(&self) {
-        self.store.space().abandon_tail();
+        self.store.space().suspect_damage();
     }
 }

@@ -338,7 +338,8 @@ impl Kv {
     /// # Errors
     /// [`Backend`](super::DbError::Backend) for the first damage, or if the disk fails.
     pub fn check(&self) -> Result<CheckReport> {
-        Ok(self.store.gate().backend().check()?)
+        let report = self.store.gate().backend().check();
+        Ok(report.inspect_err(|_| self.store.note_failed_check())?)
     }
 
     /// Finishes all submitted batches, makes a checkpoint, and closes the `Kv` store.

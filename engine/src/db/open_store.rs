@@ -92,8 +92,12 @@ pub(super) fn open<S: BatchStore>(
         singles: 0,
     };
     open.spawn_task("apply", Applier::new(batches, job_queue))?;
-    let upkeep = upkeep::task(gate, upkeep_queue, directory);
-    open.spawn_task("checkpoint", upkeep)?;
+    let owner = upkeep::DbOwner {
+        gate,
+        directory,
+        scrub: scrubber.as_ref().map(Scrubber::stats),
+    };
+    open.spawn_task("checkpoint", upkeep::task(owner, upkeep_queue))?;
     if let Some(scrubber) = scrubber {
         let (stop, stopped) = bounded(0);
         let stats = scrubber.stats();
@@ -159,6 +163,14 @@ impl<T: Send + 'static> OpenStore<T> {
     /// Returns the progress of the scrub, or `None` if it is turned off.
     pub(super) fn scrub_stats(&self) -> Option<&Arc<ScrubStats>> {
         self.scrub.as_ref().map(|(stats, _)| stats)
+    }
+
+    /// Keeps later writes independent of the stored bytes, also in the replay after a crash.
+    pub(super) fn note_failed_check(&self) {
+        self.gate.backend().suspect_damage();
+        if let Some(scrub) = self.scrub_stats() {
+            scrub.remember_damage();
+        }
     }
 
     pub(super) fn gate(&self) -> &Gate<T> {

@@ -416,8 +416,11 @@ impl Db {
     /// # Errors
     /// [`DbError::Backend`] or [`DbError::Mvcc`] for the first damage, or if the disk fails.
     pub fn check(&self) -> Result<MvccReport> {
-        self.store.gate().backend().check()?;
-        Ok(self.view().check()?)
+        let check = || {
+            self.store.gate().backend().check()?;
+            Ok(self.view().check()?)
+        };
+        check().inspect_err(|_| self.store.note_failed_check())
     }
 
     /// Finishes all submitted writes, makes a checkpoint, and closes the store.

@@ -28,7 +28,7 @@ use super::keys::Keys;
 use super::kv::Kv;
 use super::table::{Entries, OwnedEntry, Prefix};
 use super::turn::Turn;
-use crate::backend::{self, Batch, Bounds, Direction, Read, TreeId, Visitor};
+use crate::backend::{self, BackendError, Batch, Bounds, Direction, Read, TreeId, Visitor};
 
 /// The one write transaction of a [`Kv`]: see [`Kv::begin_write`]. Dropping it undoes its changes.
 #[must_use = "the changes are lost without `commit`"]
@@ -38,6 +38,8 @@ pub struct Transaction<'k> {
     /// The transaction's changes as a WAL record, or an error once they exceed a record's size limit. Such a
     /// transaction bypasses the WAL, and is made durable by a checkpoint.
     record: RefCell<Result<WriteBatch>>,
+    /// The number of damaged places that were known when the transaction began.
+    damaged_places: u64,
     /// The transaction's exclusive right to write. The last field, because it must be released last.
     _turn: Turn<'k>,
 }
@@ -51,6 +53,7 @@ impl<'k> Transaction<'k> {
         gate.drain()?;
         Ok(Self {
             kv,
+            damaged_places: gate.backend().damage().places,
             batch: RefCell::new(gate.backend().begin()?),
             record: RefCell::new(Ok(WriteBatch::new())),
             _turn: turn,
@@ -75,7 +78,8 @@ impl<'k> Transaction<'k> {
     /// # Errors
     /// Those [of writes](super::DbError#errors-of-writes). Above 4 MiB of changes, a full disk
     /// stops the store too, and the engine `memory` refuses with
-    /// [`BatchTooLarge`](super::DbError::BatchTooLarge).
+    /// [`BatchTooLarge`](super::DbError::BatchTooLarge). Such a commit also fails, and changes
+    /// nothing, if new damage was found while the transaction was open.
     pub fn commit(self) -> Result<()> {
         let gate = self.kv.store.gate();
         let batch = self.batch.into_inner();
@@ -86,6 +90,11 @@ impl<'k> Transaction<'k> {
                 gate.submit(&record, false)?.wait()
             }
             Err(too_large) if !gate.releases_log() => Err(too_large),
+            // The batch's values may share a checksum or a delta base with the damaged bytes.
+            Err(_) if gate.backend().damage().places > self.damaged_places => {
+                let what = "damage was found during the transaction, so it was undone; repeat it";
+                Err(BackendError::corrupt(gate.backend().name(), what).into())
+            }
             Err(_) => {
                 let before = gate.backend().snapshot()?;
                 let applied = before.applied();

@@ -9,27 +9,27 @@ use crossbeam::channel::Receiver;
 use super::directory::Directory;
 use super::error::{DbError, Result};
 use super::gate::Gate;
-use crate::backend::{Backend, CheckpointReason};
+use crate::backend::{Backend, CheckpointReason, ScrubStats};
 use crate::pipeline::{CheckpointPolicy, Checkpointer, Position, StoreOwner, UpkeepTask};
 use crate::threads;
 
-pub(super) struct DbOwner<T>(Arc<Gate<T>>, Directory);
+pub(super) struct DbOwner<T> {
+    pub(super) gate: Arc<Gate<T>>,
+    pub(super) directory: Directory,
+    pub(super) scrub: Option<Arc<ScrubStats>>,
+}
 
 /// Returns the checkpoint task. Its schedule starts a checkpoint only when the engine requests one.
-/// All other checkpoints are triggered by the backpressure limits of `gate`.
-pub(super) fn task<T>(
-    gate: Arc<Gate<T>>,
-    queue: Receiver<()>,
-    directory: Directory,
-) -> UpkeepTask<DbOwner<T>> {
+/// All other checkpoints are triggered by the backpressure limits of the gate.
+pub(super) fn task<T>(owner: DbOwner<T>, queue: Receiver<()>) -> UpkeepTask<DbOwner<T>> {
     // An embedded store uses the LSN of a batch as its applied index.
-    let applied = gate.backend().durable().index;
+    let applied = owner.gate.backend().durable().index;
     let covered = Position {
         applied,
         log_end: applied,
     };
     let schedule = Checkpointer::new(CheckpointPolicy::ONLY_ON_REQUEST, threads::now(), covered);
-    UpkeepTask::new(DbOwner(gate, directory), queue, schedule)
+    UpkeepTask::new(owner, queue, schedule)
 }
 
 impl<T> StoreOwner for DbOwner<T> {
@@ -38,11 +38,16 @@ impl<T> StoreOwner for DbOwner<T> {
     const INTERVAL: Duration = Duration::from_secs(1);
 
     fn prepare(&self, _: Vec<()>) -> Result<Option<(Arc<dyn Backend>, Position)>> {
-        let Self(gate, directory) = self;
+        let gate = &self.gate;
+        if let Some(scrub) = &self.scrub
+            && gate.backend().damage().places > 0
+        {
+            scrub.remember_damage();
+        }
         if gate.check_writable().is_err() {
             return Ok(None);
         }
-        gate.fit(directory.free_bytes());
+        gate.fit(self.directory.free_bytes());
         let position = Position {
             applied: gate.backend().snapshot()?.applied().index,
             log_end: gate.log().end_lsn.load(Ordering::Relaxed),
@@ -51,11 +56,11 @@ impl<T> StoreOwner for DbOwner<T> {
     }
 
     fn reason(&self) -> Option<CheckpointReason> {
-        self.0.checkpoint_reason()
+        self.gate.checkpoint_reason()
     }
 
     fn checkpoint(&self) -> Result<u64> {
-        self.0.checkpoint()
+        self.gate.checkpoint()
     }
 
     fn note_if_full(&self, error: &DbError) -> bool {

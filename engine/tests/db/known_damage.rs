@@ -13,6 +13,7 @@ use crate::hooked::HookedDisk;
 use crate::{db_with, dir, until, value};
 
 const ENGINES: [&str; 2] = ["btree", "btree:deltas=true"];
+const DAY: Duration = Duration::from_secs(86_400);
 /// Too long for a leaf, and too short for a delta.
 const MARKER: [u8; 120] = [b'M'; 120];
 
@@ -38,18 +39,37 @@ fn object(number: u8) -> Vec<u8> {
 fn put_first(db: &Db, disk: &SimDisk) -> u64 {
     db.put(b"marker", &MARKER).unwrap();
     db.put(&[0], &object(0)).unwrap();
+    offset_of(db, disk, &MARKER) + 1000
+}
+
+/// Returns bytes that no compression shortens.
+fn random_marker() -> Vec<u8> {
+    let mut random = Random::new(2);
+    (0..400).map(|_| random.below(256) as u8).collect()
+}
+
+/// Makes a checkpoint, and returns the offset of `wanted` in the store's file.
+fn offset_of(db: &Db, disk: &SimDisk, wanted: &[u8]) -> u64 {
     db.checkpoint().unwrap();
+    find(disk, wanted)
+}
+
+fn find(disk: &SimDisk, wanted: &[u8]) -> u64 {
     let file = disk.open(&tree(), OpenMode::Existing).unwrap();
     let mut bytes = vec![0; file.len().unwrap() as usize];
     file.read_at(&mut bytes, 0).unwrap();
-    let marker = bytes.windows(MARKER.len()).position(|it| it == MARKER);
-    marker.unwrap() as u64 + 1000
+    let offset = bytes.windows(wanted.len()).position(|it| it == wanted);
+    offset.unwrap() as u64
 }
 
 fn put_later(db: &Db) {
+    let before = db.value_stats();
     for number in 1..5 {
         db.put(&[number], &object(number)).unwrap();
     }
+    // They stay short, so that their replay fits on a disk that they have filled.
+    let deltas = db.value_stats().deltas - before.deltas;
+    assert_eq!(deltas, if before.stores_deltas { 4 } else { 0 });
 }
 
 fn assert_only_the_first_is_lost(disk: &SimDisk) {
@@ -79,8 +99,81 @@ fn values_written_after_a_scrub_or_a_check_has_found_damage_survive_a_restart() 
 }
 
 #[test]
+fn values_written_after_a_read_has_found_a_damaged_delta_survive_a_restart() {
+    let disk = SimDisk::new();
+    let db = db_with(&disk, options(ENGINES[1], Duration::ZERO)).unwrap();
+    db.put(b"base", &object(0)).unwrap();
+    db.put(&[0], &[&object(0)[..], &random_marker()].concat())
+        .unwrap();
+    disk.corrupt(
+        &tree(),
+        offset_of(&db, &disk, &random_marker()[100..200]),
+        1,
+    )
+    .unwrap();
+    db.get(&[0]).unwrap_err();
+    put_later(&db);
+    db.close().unwrap();
+    assert_only_the_first_is_lost(&disk);
+}
+
+#[test]
+fn values_written_after_a_check_has_stopped_at_earlier_damage_survive_a_restart() {
+    let disk = SimDisk::new();
+    let db = db_with(&disk, options(ENGINES[0], Duration::ZERO)).unwrap();
+    let large = random_marker().repeat(200);
+    db.put(b"large", &large).unwrap();
+    disk.corrupt(&tree(), offset_of(&db, &disk, &large[..1000]) + 9000, 1)
+        .unwrap();
+    disk.corrupt(&tree(), put_first(&db, &disk), 1).unwrap();
+    db.check().unwrap_err();
+    db.get(b"large").unwrap_err();
+    put_later(&db);
+    db.get(&[0]).unwrap_err();
+    db.close().unwrap();
+    assert_only_the_first_is_lost(&disk);
+}
+
+#[test]
+fn damage_that_a_check_has_found_is_known_after_a_power_loss() {
+    let disk = SimDisk::new();
+    let db = db_with(&disk, options(ENGINES[1], DAY)).unwrap();
+    disk.corrupt(&tree(), put_first(&db, &disk), 1).unwrap();
+    db.check().unwrap_err();
+    let db = db_with(&disk.crash_now(0), options(ENGINES[1], DAY)).unwrap();
+    // Without that knowledge, the scrub would first pause for minutes.
+    until("found", || db.damage().places > 0);
+}
+
+#[test]
+fn a_large_transaction_fails_if_damage_was_found_while_it_was_open() {
+    let disk = SimDisk::new();
+    let kv = crate::kv_on(&disk).unwrap();
+    kv.put(b"marker", &MARKER).unwrap();
+    kv.checkpoint().unwrap();
+    let commit_around = |event: &dyn Fn()| {
+        let transaction = kv.begin_write()?;
+        let mut table = transaction.open_table("")?;
+        table.put(b"small", &object(0))?;
+        event();
+        table.put(b"large", &vec![1; 5 << 20])?;
+        transaction.commit()
+    };
+    let find_damage = || {
+        disk.corrupt(&tree(), find(&disk, &MARKER) + 100, 1)
+            .unwrap();
+        kv.check().unwrap_err();
+    };
+    let error = commit_around(&find_damage).unwrap_err();
+    assert!(error.to_string().contains("repeat it"), "{error}");
+    assert_eq!(kv.get(b"small").unwrap(), None);
+    commit_around(&|| ()).unwrap();
+    let recovered = crate::kv_on(&disk.crash_now(0)).unwrap();
+    assert_eq!(recovered.get(b"small").unwrap(), Some(object(0)));
+}
+
+#[test]
 fn a_replay_avoids_known_damage_that_the_page_cache_hides() {
-    const DAY: Duration = Duration::from_secs(86_400);
     for engine in ENGINES {
         let disk = SimDisk::new();
         let db = db_with(&disk, options(engine, DAY)).unwrap();

@@ -427,6 +427,7 @@ impl Shared {
     pub(crate) fn note_damage(&self, found: String) {
         let text = format!("this member is damaged: {found}");
         if self.damage.get().is_none() {
+            self.current.load().backend.suspect_damage();
             self.remember_damage();
         }
         if self.damage.set(found).is_ok() {

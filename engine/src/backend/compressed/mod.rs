@@ -32,8 +32,8 @@
 //! 1. A state has the base of each of its values, and all ancestors of that base.
 //! 2. No value is more than 256 times as long as its stored form.
 //! 3. Damaged bytes in a base or a delta give an error, never a wrong value.
-//! 4. Once any damage is known, no new value is a delta. A cached base may be the only intact copy,
-//!    and the place of the damage does not tell which bases it has hit.
+//! 4. After any finding of damage, no new value depends on an older base. Its cached copy may be the
+//!    only intact one, and the place of the damage does not tell which bases it has hit.
 
 mod bases;
 mod delta;
@@ -314,8 +314,8 @@ struct Layer {
     codec: Codec,
     cache: BaseCache,
     counters: Counters,
-    /// Whether damage is known anywhere in the store.
-    is_damaged: AtomicBool,
+    /// How often this layer has found damage, or was told of it.
+    findings: AtomicU64,
 }
 
 /// The counts for [`ValueStats`] since the store was opened.
@@ -333,7 +333,7 @@ impl Layer {
             codec,
             cache: BaseCache::default(),
             counters: Counters::default(),
-            is_damaged: AtomicBool::new(false),
+            findings: AtomicU64::new(0),
         })
     }
 
@@ -345,7 +345,7 @@ impl Layer {
 
     fn note_if_damage(&self, error: &BackendError) {
         if error.is_damage() {
-            self.is_damaged.store(true, Ordering::Relaxed);
+            self.findings.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -394,8 +394,9 @@ impl Engine {
         ledger.ok().flatten().unwrap_or_default()
     }
 
-    fn is_damaged(&self) -> bool {
-        self.layer.is_damaged.load(Ordering::Relaxed) || self.inner.damage().places > 0
+    /// Returns a count that rises with each finding of damage anywhere in the store.
+    fn findings(&self) -> u64 {
+        self.layer.findings.load(Ordering::Relaxed) + self.inner.damage().places
     }
 
     fn wants_sweep(&self, is_idle: bool) -> bool {
@@ -432,7 +433,7 @@ impl Backend for Engine {
     }
 
     fn suspect_damage(&self) {
-        self.layer.is_damaged.store(true, Ordering::Relaxed);
+        self.layer.findings.fetch_add(1, Ordering::Relaxed);
         self.inner.suspect_damage();
     }
 

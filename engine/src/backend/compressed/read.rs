@@ -61,7 +61,8 @@ impl<T: Deref<Target: Read>> Compressed<T> {
             }
             None => None,
         };
-        decoded.ok_or_else(|| damaged(tree, key))
+        let decoded = decoded.ok_or_else(|| damaged(tree, key));
+        decoded.inspect_err(|error| self.layer.note_if_damage(error))
     }
 
     /// Parses the first bytes of a stored value, and passes its uncompressed prefixes (heads) to

@@ -34,6 +34,10 @@ pub(super) struct Writer {
     /// The lowest id that a new base may get. Lower ids were already assigned, perhaps in batches
     /// that were dropped.
     next_id: BaseId,
+    /// The lowest id of the bases that were made after the last finding of damage.
+    first_trusted_id: BaseId,
+    /// The count of findings when `first_trusted_id` was set.
+    findings: u64,
     sweep: Option<Sweep>,
     /// The number of puts in the last announcement that could become deltas.
     announced: usize,
@@ -68,6 +72,9 @@ pub(super) struct CompressedBatch<'b> {
 
 impl<'b> CompressedBatch<'b> {
     pub(super) fn begin(engine: &'b Engine) -> Result<Self> {
+        if engine.layer.findings.load(Ordering::Relaxed) > 0 {
+            engine.inner.suspect_damage();
+        }
         let inner = engine.inner.begin()?;
         let ledger = Ledger::load(&*inner)?;
         Ok(Self {
@@ -96,9 +103,7 @@ impl<'b> CompressedBatch<'b> {
             _ if value.len() < MIN_DELTA_BYTES || codec.skips(tree) => None,
             Method::Plain => None,
             Method::Delta if looks_random(&value[PEEKED_BYTES..]) => None,
-            Method::Delta if value.len() <= MAX_BASE_BYTES && !self.engine.is_damaged() => {
-                self.as_delta(key, value, former)?
-            }
+            Method::Delta if value.len() <= MAX_BASE_BYTES => self.as_delta(key, value, former)?,
             Method::Delta | Method::Lz4 => form::lz4(codec.prefix(), value),
         };
         let escaped = || [codec.prefix(), &[ESCAPED], value].concat();
@@ -116,16 +121,24 @@ impl<'b> CompressedBatch<'b> {
     fn choose(&mut self, key: &[u8], value: &[u8], former: Option<BaseId>) -> Option<Choice> {
         let layer = &self.engine.layer;
         let read = &*self.store.inner;
+        let stored_id = self.ledger.unwrap_or_default().next_id;
+        let new_id = stored_id.max(self.writer.next_id);
+        let findings = self.engine.findings();
+        if std::mem::replace(&mut self.writer.findings, findings) != findings {
+            self.writer.first_trusted_id = new_id;
+        }
+        let first_trusted_id = self.writer.first_trusted_id;
         // A removed base may still be cached, so check that the store has it. An unreadable base is
         // skipped, because it must not fail the put.
         let find = |id| {
+            if id < first_trusted_id {
+                return None;
+            }
             if Some(id) != former {
                 read.peek(OWN_TREE, &bases::key_of(id)).ok()??;
             }
             layer.base(read, id).ok()
         };
-        let stored_id = self.ledger.unwrap_or_default().next_id;
-        let new_id = stored_id.max(self.writer.next_id);
         let encoder = &mut self.writer.encoder;
         let head = layer.codec.head_bytes(value.len());
         let Some(plan) = self.plans.take(key, value) else {
@@ -160,7 +173,7 @@ impl<'b> CompressedBatch<'b> {
     ) -> Result<Option<Vec<u8>>> {
         // The search itself may find damage, in an ancestor of the base that it then chooses.
         let choice = self.choose(key, value, former);
-        let choice = choice.filter(|_| !self.engine.is_damaged());
+        let choice = choice.filter(|_| self.engine.findings() == self.writer.findings);
         let Some(Choice {
             base,
             delta,

@@ -55,6 +55,10 @@ impl DamageLog {
         lock(&self.found).0.contains(&place)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.found).0.is_empty()
+    }
+
     /// Returns the damage noted so far.
     pub fn damage(&self) -> Damage {
         lock(&self.found).1.clone()

@@ -181,7 +181,7 @@ fn a_checksum_mismatch_over_all_entries_makes_the_scrub_run_unthrottled_after_a_
 }
 
 #[test]
-fn a_store_writes_no_delta_after_a_scrub_of_its_entries_has_found_damage() {
+fn a_store_uses_no_older_base_after_a_scrub_of_its_entries_has_found_damage() {
     let put = |store: &dyn Backend, tree, key: &[u8], value: &[u8]| {
         let mut batch = store.begin().unwrap();
         batch.put(TreeId(tree), key, value).unwrap();

@@ -127,7 +127,7 @@ impl PageFile {
     }
 
     /// Verifies a whole value segment, unless all its pages are verified.
-    pub(crate) fn verify_segment_once(&self, index: usize) -> Result<()> {
+    fn verify_segment_once(&self, index: usize) -> Result<()> {
         let extent = extent_of(index);
         if !self.checks.verified.contains(extent) {
             self.check_condemned(extent.page)?;
@@ -135,6 +135,20 @@ impl PageFile {
             self.checks.verified.insert(extent);
         }
         Ok(())
+    }
+
+    /// Returns whether a value segment is fit for more values, which would share its checksum. Once
+    /// damage is known or suspected anywhere, the segment is verified on each call: a check stops at
+    /// its first finding, and a layer above cannot name the page.
+    pub(crate) fn may_append(&self, index: usize, segment: Segment, is_suspect: bool) -> bool {
+        if self.verify_segment_once(index).is_err() {
+            return false;
+        }
+        let damage = self.damage_log();
+        if damage.is_empty() && !is_suspect {
+            return true;
+        }
+        !damage.has(extent_of(index).page.0) && self.check_segment(index, segment).is_ok()
     }
 
     /// Verifies a value segment before its values are relocated. Returns false if the segment was
@@ -151,15 +165,19 @@ impl PageFile {
         true
     }
 
-    /// Fails if a value segment of a pinned state does not match its checksum.
+    /// Fails if a value segment of a pinned state does not match its checksum. If reads have trusted
+    /// the whole segment so far, they fail from now on.
     pub(crate) fn check_segment(&self, index: usize, segment: Segment) -> Result<()> {
         let first = extent_of(index).page;
         let bytes = self.content(index, segment)?;
         let map = self.map.load();
         map.will_need(first.offset() as usize, bytes.len());
-        segment
-            .check(bytes)
-            .map_err(|what| self.damaged(first, what))
+        segment.check(bytes).map_err(|what| {
+            if self.checks.verified.contains(extent_of(index)) {
+                self.condemn(first);
+            }
+            self.damaged(first, what)
+        })
     }
 
     /// Computes the checksum trailer of a value segment from its bytes. Returns `None` if they are

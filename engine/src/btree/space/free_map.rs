@@ -130,6 +130,10 @@ impl FreeMap {
         taken: &mut Vec<PageNumber>,
     ) -> Result<Self> {
         let cut = space.vacuum_cut();
+        // The next open needs every bitmap page, so a damaged one is written again from memory.
+        let must_move = |page: PageNumber| {
+            cut.is_some_and(|cut| page >= cut) || page_file.damage_log().has(page.0)
+        };
         let mut take = |used: &mut Vec<Arc<ChunkWords>>| -> Result<PageNumber> {
             let page = space.allocate(page_file, 1, Claim::Reserve)?.page;
             taken.push(page);
@@ -165,7 +169,7 @@ impl FreeMap {
                 index = 0;
                 changed = false;
             }
-            if self.is_stale(index, bitmaps[index], &used[index], cut) {
+            if self.is_stale(index, bitmaps[index], &used[index], must_move) {
                 if let Some(stale) = bitmaps[index] {
                     set_used(used, stale, false);
                 }
@@ -188,16 +192,14 @@ impl FreeMap {
     }
 
     /// Returns whether chunk `index` needs a new bitmap page. `bitmap` is the page planned so far:
-    /// the current page, a new page, or none. A vacuum also relocates the bitmap pages at or after
-    /// `cut`.
+    /// the current page, a new page, or none.
     fn is_stale(
         &self,
         index: usize,
         bitmap: Option<PageNumber>,
         used: &Arc<ChunkWords>,
-        cut: Option<PageNumber>,
+        must_move: impl Fn(PageNumber) -> bool,
     ) -> bool {
-        let must_move = |page| cut.is_some_and(|cut| page >= cut);
         match self.chunks.get(index) {
             Some((page, words)) => bitmap == Some(*page) && (words != used || must_move(*page)),
             None => bitmap.is_none(),

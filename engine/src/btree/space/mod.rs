@@ -421,8 +421,8 @@ impl Space {
         self.segments.tail_trailer = trailer;
     }
 
-    pub(crate) fn abandon_tail(&mut self) {
-        self.segments.abandon_tail();
+    pub(crate) fn suspect_damage(&mut self) {
+        self.segments.suspect_damage();
     }
 
     pub(crate) fn has_run_before(&self, pages: u64, cut: PageNumber) -> bool {

@@ -78,9 +78,17 @@ fn a_free_map_of_several_chunks_and_directory_pages_reads_back_as_written() {
         before.len()
     );
 
+    // But none keeps a page that is known to be damaged.
+    let damaged: Vec<_> = map.chunks.iter().map(|(page, _)| *page).collect();
+    for page in &damaged {
+        writer.damaged(*page, "has a wrong checksum");
+    }
+    map = next(&writer, &mut space, &map, 11, 1);
+    assert!(map.pages().all(|page| !damaged.contains(&page)));
+
     writer.file().sync().expect("synced");
-    let reader = page_file(&disk, 10);
-    let token = BatchToken::new(StateNumber(10));
+    let reader = page_file(&disk, 11);
+    let token = BatchToken::new(StateNumber(11));
     let view = reader.working(&token);
     let segments = Some(map.table[0]);
     let load = |directory, end| {

@@ -93,6 +93,7 @@ pub(crate) struct Segments {
     /// The running per-page checksums of the value-log segment being appended to. After the store is opened,
     /// the first write batch computes them.
     pub(crate) tail_trailer: Option<Trailer>,
+    is_suspect: bool,
     pub(crate) count: u64,
     pub(crate) live_bytes: u64,
     pub(crate) dead_bytes: u64,
@@ -126,9 +127,16 @@ impl Segments {
         self.tail.map(|index| (index, self.table[index]))
     }
 
-    /// Makes the next value begin a new segment.
-    pub(crate) fn abandon_tail(&mut self) {
-        self.tail = None;
+    /// Notes that the store may be damaged. After the first call, the next value begins a new
+    /// segment, because the page cache may hide damage in the tail.
+    pub(crate) fn suspect_damage(&mut self) {
+        if !std::mem::replace(&mut self.is_suspect, true) {
+            self.tail = None;
+        }
+    }
+
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.is_suspect
     }
 
     fn set(&mut self, index: usize, new: Segment) {

@@ -10,8 +10,8 @@ use std::fmt::Display;
 use crate::backend::{BackendError, CheckReport, Result, Sums};
 use crate::btree::file::{PageFile, StateView, disk_error};
 use crate::btree::page::{
-    Bitmap, CHUNK_PAGES, Extent, MAX_DEPTH, META_PAGES, Meta, PAGE_BYTES, PageLink, PageNumber,
-    Place, StateNumber, StoreState, TreePage, extent_of, joined, validate,
+    Bitmap, CHUNK_PAGES, Extent, MAX_DEPTH, META_PAGES, Meta, OverflowRef, PAGE_BYTES, PageLink,
+    PageNumber, Place, StateNumber, StoreState, TreePage, extent_of, joined, validate,
 };
 use crate::btree::space::Space;
 use crate::btree::store::TreeStore;
@@ -31,6 +31,7 @@ pub(crate) fn check(store: &TreeStore) -> Result<CheckReport> {
     let end = store.page_file().end();
     seen.grow(end);
     let mut walk = Checker {
+        page_file: store.page_file(),
         view,
         durable: last.meta.state.number,
         seen,
@@ -52,7 +53,7 @@ pub(crate) fn check(store: &TreeStore) -> Result<CheckReport> {
     {
         return Err(walk.wrong(page, "is marked as used, but is no page for data"));
     }
-    walk.segments(store.page_file())?;
+    walk.segments()?;
     walk.space(&space)?;
     Ok(walk.report)
 }
@@ -72,6 +73,7 @@ fn check_meta(page_file: &PageFile, meta: &Meta) -> Result<()> {
 }
 
 struct Checker<'v> {
+    page_file: &'v PageFile,
     view: StateView<'v>,
     /// The store state of the last durable checkpoint. Its pages have checksums.
     durable: StateNumber,
@@ -205,33 +207,45 @@ impl<'v> Checker<'v> {
                 }
                 self.live[position.segment()] += position.len();
             }
-            if !self.view.bytes(long.place)?.starts_with(long.copied()) {
+            let has_right_copy = self.view.bytes(long.place)?.starts_with(long.copied());
+            match long.place {
+                Place::Run(run) => self.run(run, page.birth())?,
+                // The value may be the damaged one of the two.
+                Place::Segment(position) if !has_right_copy => {
+                    let index = position.segment();
+                    self.page_file
+                        .check_segment(index, self.segments.get(index))?;
+                }
+                Place::Segment(_) => {}
+            }
+            if !has_right_copy {
                 let what = "has a wrong copy of the start of a long value";
                 return Err(self.wrong(page.number(), what));
             }
-            let Place::Run(run) = long.place else {
-                continue;
-            };
-            let first = self.view.run(run)?;
-            self.identity(first, run.page, page.birth())?;
-            let durable = first.birth() <= self.durable;
-            if durable && first.stored_checksum() != self.view.run_checksum(run)? {
-                return Err(self.wrong(run.page, "starts a run with a wrong checksum"));
-            }
-            self.mark(long.place.pages())?;
-            self.report.pages += run.pages();
         }
         self.report.entries += page.count() as u64;
         Ok(has_overflow)
     }
 
+    fn run(&mut self, run: OverflowRef, leaf_birth: StateNumber) -> Result<()> {
+        let first = self.view.run(run)?;
+        self.identity(first, run.page, leaf_birth)?;
+        let durable = first.birth() <= self.durable;
+        if durable && first.stored_checksum() != self.view.run_checksum(run)? {
+            self.page_file.condemn(run.page);
+            return Err(self.wrong(run.page, "starts a run with a wrong checksum"));
+        }
+        self.report.pages += run.pages();
+        self.mark(Place::Run(run).pages())
+    }
+
     /// Verifies the checksum and the live bytes of each value segment.
-    fn segments(&mut self, page_file: &PageFile) -> Result<()> {
+    fn segments(&mut self) -> Result<()> {
         let table = self.segments.table().iter().enumerate();
         for (index, segment) in table.filter(|(_, it)| it.exists()) {
             let extent = extent_of(index);
             let live = self.live[index];
-            page_file.check_segment(index, *segment)?;
+            self.page_file.check_segment(index, *segment)?;
             if live != usize::from(segment.live) {
                 let what = format!(
                     "starts a segment with {live} live bytes, the table says {}",

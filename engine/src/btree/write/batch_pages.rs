@@ -104,10 +104,9 @@ impl<'b> BatchPages<'b> {
             return;
         };
         let mut trailer = space.segments().tail_trailer;
+        let is_suspect = space.segments().is_suspect();
         drop(space);
-        let first = extent_of(index).page;
-        let is_damaged = self.page_file().damage_log().has(first.0);
-        if is_damaged || self.page_file().verify_segment_once(index).is_err() {
+        if !self.page_file().may_append(index, segment, is_suspect) {
             return;
         }
         if trailer.is_none() {
