@@ -33,7 +33,11 @@ struct Release {
     snapshot: (i64, i64),
     users: &'static [&'static str],
     leases: usize,
+    /// Old revisions that were not compacted, each with its number of keys.
+    history: &'static [(i64, i64)],
 }
+
+const HISTORY: &[(i64, i64)] = &[(150, 149), (300, 299)];
 
 const RELEASES: [Release; 3] = [
     Release {
@@ -43,6 +47,7 @@ const RELEASES: [Release; 3] = [
         snapshot: (348, 293),
         users: &[],
         leases: 0,
+        history: HISTORY,
     },
     Release {
         commit: "6837613",
@@ -51,6 +56,7 @@ const RELEASES: [Release; 3] = [
         snapshot: (351, 297),
         users: &["ann", "root"],
         leases: 2,
+        history: HISTORY,
     },
     // This release's fixtures are the previous release's files, upgraded.
     Release {
@@ -60,6 +66,7 @@ const RELEASES: [Release; 3] = [
         snapshot: (351, 297),
         users: &["ann", "root"],
         leases: 2,
+        history: HISTORY,
     },
 ];
 
@@ -75,7 +82,7 @@ impl Release {
         let view = read(node.handle()).unwrap();
         view.check().unwrap();
         assert_eq!(view.revision(), newest.0);
-        for (revision, keys) in [(150, 149), (300, 299), newest] {
+        for &(revision, keys) in self.history.iter().chain([&newest]) {
             let request = RangeRequest {
                 key: b"\0",
                 range_end: b"\0",
@@ -221,12 +228,13 @@ fn a_directory_with_a_compressed_log_opens_with_all_its_data() {
     );
 }
 
-/// The fixture is the data directory of release 4a24efe, which release f28ace1 has upgraded. It has
-/// two more puts: `zz1` is a delta in the store, and `zz2` exists only in the log.
+/// The fixture is the data directory of release 4a24efe, which release f28ace1 has upgraded and
+/// compacted. It has two more puts: `zz1` is a delta in the store, and `zz2` exists only in the log.
 #[test]
 fn a_directory_of_cluster_version_6_with_deltas_opens_with_all_its_data() {
     let release = Release {
         commit: "f28ace1",
+        history: &[],
         ..RELEASES[2]
     };
     let folder = tempfile::tempdir().unwrap();

@@ -4,6 +4,7 @@ use std::io::Read;
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
+use crate::common::damage::wait_published;
 use crate::common::http::send_as;
 use crate::common::{Cluster, get, put, run_to_end, run_varvectl, wait_until};
 
@@ -79,6 +80,7 @@ async fn a_wiped_member_rejoins_although_the_import_lacked_the_initial_cluster_t
         cluster.spawn(index);
     }
     cluster.wait_healthy();
+    wait_published(&cluster).await;
     cluster.members[0].kill();
     std::fs::remove_dir_all(cluster.members[0].files()).unwrap();
     cluster.spawn(0);
