@@ -29,6 +29,9 @@ pub enum CheckpointReason {
     DirtyPages,
     /// The storage engine requests a checkpoint without giving a reason.
     Engine,
+    /// The next start would depend on bytes that may be damaged: a log record, a page of the free
+    /// map, or a value that later writes have replaced.
+    Damage,
 }
 
 /// Decides when a checkpoint that only frees pages would hardly slow down writers. The checkpoint

@@ -67,7 +67,7 @@ fn fill(state: &dyn Snapshot, dir: &Path, options: &Options, identity: Identity)
     copy.checkpoint()?;
     let wal_dir = dir.join("wal");
     let config = WalConfig::default();
-    let (mut wal, _) = Wal::open_growing(disk, &wal_dir, config, identity, &mut |_, _, _| {})?;
+    let (mut wal, _) = Wal::open_growing(0, disk, &wal_dir, config, identity, &mut |_, _, _| {})?;
     if needs_new_format(&*copy, options, tag)? {
         wal.raise_format_for_compression()?;
     }

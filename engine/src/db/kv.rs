@@ -333,7 +333,8 @@ impl Kv {
         self.store.path()
     }
 
-    /// Verifies the whole store.
+    /// Verifies the whole store. If it finds a damaged value, reads fail from then on for all values
+    /// that share its checksum, which covers up to 64 KiB.
     ///
     /// # Errors
     /// [`Backend`](super::DbError::Backend) for the first damage, or if the disk fails.

@@ -9,6 +9,8 @@
 //! | has applied a batch | contains that batch | the batches after it are replayed |
 //! | has applied a batch | does not contain that batch | refused: the log is lost, or has lost batches |
 //!
+//! Earlier batches are not read, so their damage costs nothing. The scrub still reports it.
+//!
 //! If the replay meets a full disk or damage, a [`SecondPass`] takes the remaining batches.
 //!
 //! Invariant: nothing is replayed before recovery knows that log and store belong together.
@@ -75,11 +77,15 @@ pub(super) fn open<S: BatchStore>(
     let mut replay = Replay::new(make(backend)?, applied);
     let open_log = |visit: &mut RecordVisitor<'_>| -> Result<_> {
         if disk.is_frozen() {
-            return Ok((None, inspect::check(&**disk, wal_dir, identity, visit)?));
+            return Ok((
+                None,
+                inspect::check_from(applied, &**disk, wal_dir, identity, visit)?,
+            ));
         }
         let disk = Arc::clone(disk);
         let config = options.wal.clone();
-        let (mut wal, recovered) = Wal::open_growing(disk, wal_dir, config, identity, visit)?;
+        let (mut wal, recovered) =
+            Wal::open_growing(applied, disk, wal_dir, config, identity, visit)?;
         if is_new_format {
             wal.raise_format_for_compression()?;
         }
@@ -148,7 +154,8 @@ fn begin_compression(
     let find = &mut |lsn, _, _: &[u8]| is_found |= lsn == applied;
     let disk = Arc::clone(&directory.disk);
     let config = options.wal.clone();
-    let (mut wal, recovered) = Wal::open_growing(disk, &directory.wal, config, identity::KV, find)?;
+    let (mut wal, recovered) =
+        Wal::open_growing(applied, disk, &directory.wal, config, identity::KV, find)?;
     if !is_found {
         return Ok(None);
     }

@@ -411,7 +411,8 @@ impl Db {
         self.store.path()
     }
 
-    /// Verifies the whole store.
+    /// Verifies the whole store. If it finds a damaged value, reads fail from then on for all values
+    /// that share its checksum, which covers up to 64 KiB.
     ///
     /// # Errors
     /// [`DbError::Backend`] or [`DbError::Mvcc`] for the first damage, or if the disk fails.

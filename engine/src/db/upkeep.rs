@@ -20,7 +20,7 @@ pub(super) struct DbOwner<T> {
 }
 
 /// Returns the checkpoint task. Its schedule starts a checkpoint only when the engine requests one.
-/// All other checkpoints are triggered by the backpressure limits of the gate.
+/// All other checkpoints are triggered by the backpressure limits of the gate, or by damage.
 pub(super) fn task<T>(owner: DbOwner<T>, queue: Receiver<()>) -> UpkeepTask<DbOwner<T>> {
     // An embedded store uses the LSN of a batch as its applied index.
     let applied = owner.gate.backend().durable().index;
@@ -57,6 +57,11 @@ impl<T> StoreOwner for DbOwner<T> {
 
     fn reason(&self) -> Option<CheckpointReason> {
         self.gate.checkpoint_reason()
+    }
+
+    fn damaged_places(&self) -> u64 {
+        let in_log = self.scrub.as_ref().map_or(0, |it| it.damage().places);
+        self.gate.backend().damage().places + in_log
     }
 
     fn checkpoint(&self) -> Result<u64> {

@@ -34,6 +34,11 @@ pub trait StoreOwner {
         None
     }
 
+    /// Returns the number of places in store and log at which damage was found.
+    fn damaged_places(&self) -> u64 {
+        0
+    }
+
     /// Whether a caller waits for a vacuum.
     fn is_awaited(&self) -> bool {
         false
@@ -66,6 +71,9 @@ pub struct UpkeepTask<O: StoreOwner> {
     truncator: Truncator,
     /// Whether the last checkpoint failed because the disk was full.
     is_full: bool,
+    damaged_places: u64,
+    /// The applied index when `damaged_places` last changed.
+    damaged_at: Option<u64>,
 }
 
 impl<O: StoreOwner> UpkeepTask<O> {
@@ -77,7 +85,22 @@ impl<O: StoreOwner> UpkeepTask<O> {
             checkpointer,
             truncator: Truncator::default(),
             is_full: false,
+            damaged_places: 0,
+            damaged_at: None,
         }
+    }
+
+    /// Returns whether the last checkpoint is older than the first write after a finding of damage,
+    /// and a new one would be newer. A recovery from it might need the damaged bytes.
+    fn is_behind_damage(&mut self, applied: u64, backend: &dyn Backend) -> bool {
+        let places = self.owner.damaged_places();
+        if std::mem::replace(&mut self.damaged_places, places) != places {
+            self.damaged_at = Some(applied);
+        }
+        self.damaged_at.is_some_and(|damaged_at| {
+            let durable = backend.durable().index;
+            durable <= damaged_at && durable < applied
+        })
     }
 
     fn checkpoint(&mut self, now: Instant, position: Position) -> Result<(), O::Error> {
@@ -124,10 +147,12 @@ impl<O: StoreOwner> Task for UpkeepTask<O> {
         let Some((backend, position)) = self.owner.prepare(jobs)?.filter(|_| !is_closed) else {
             return Ok(Next::End);
         };
+        let is_behind_damage = self.is_behind_damage(position.applied, &*backend);
+        let urgent = is_behind_damage.then_some(CheckpointReason::Damage);
         let schedule = &self.checkpointer;
         let is_awaited = self.owner.is_awaited();
         let scheduled = || schedule.reason(now, position, &*backend, is_awaited);
-        if let Some(reason) = self.owner.reason().or_else(scheduled) {
+        if let Some(reason) = self.owner.reason().or(urgent).or_else(scheduled) {
             tracing::debug!("making a checkpoint: {reason:?}");
             self.checkpoint(now, position)?;
         }

@@ -166,7 +166,18 @@ pub fn check(
     identity: Identity,
     visit: &mut dyn FnMut(Lsn, u8, &[u8]),
 ) -> Result<Recovered> {
-    Ok(recovery::recover(disk, dir, identity, 0, visit)?.recovered)
+    check_from(0, disk, dir, identity, visit)
+}
+
+/// Like [`check`], but skips the records before `first`, as [`Wal::open_from`](super::Wal::open_from) does.
+pub(crate) fn check_from(
+    first: Lsn,
+    disk: &dyn Disk,
+    dir: &Path,
+    identity: Identity,
+    visit: &mut dyn FnMut(Lsn, u8, &[u8]),
+) -> Result<Recovered> {
+    Ok(recovery::recover(disk, dir, identity, first, visit)?.recovered)
 }
 
 /// Recovers the log in `dir` as opening it would, and returns a reader of it. Use a disk that ignores

@@ -133,15 +133,16 @@ impl Wal {
         Self::resume(found, false, disk, dir, config, identity)
     }
 
-    /// Like [`Wal::open`], but opens a growing log: its segments begin small and double in size.
+    /// Like [`Wal::open_from`], but opens a growing log: its segments begin small and double in size.
     pub(crate) fn open_growing(
+        first: Lsn,
         disk: Arc<dyn Disk>,
         dir: &Path,
         config: WalConfig,
         identity: Identity,
         visit: &mut Visit<'_>,
     ) -> Result<(Self, Recovered)> {
-        let found = recover(&*disk, dir, identity, 0, visit)?;
+        let found = recover(&*disk, dir, identity, first, visit)?;
         Self::resume(found, true, disk, dir, config, identity)
     }
 

@@ -1,5 +1,5 @@
 //! A value that is written after damage was found does not depend on the damaged bytes: neither on
-//! a delta base, nor on the checksum of the newest value segment.
+//! a delta base, nor on the checksum of the newest value segment, nor on an earlier log record.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use varve_engine::db::{Db, Options};
 use varve_engine::disk::{Disk, OpenMode, SimDisk};
 
 use crate::hooked::HookedDisk;
-use crate::{db_with, dir, until, value};
+use crate::{db_with, dir, until, value, wal_dir};
 
 const ENGINES: [&str; 2] = ["btree", "btree:deltas=true"];
 const DAY: Duration = Duration::from_secs(86_400);
@@ -111,7 +111,10 @@ fn values_written_after_a_read_has_found_a_damaged_delta_survive_a_restart() {
         1,
     )
     .unwrap();
-    db.get(&[0]).unwrap_err();
+    for _ in 0..2 {
+        db.get(&[0]).unwrap_err();
+        assert_eq!(db.damage().places, 1);
+    }
     put_later(&db);
     db.close().unwrap();
     assert_only_the_first_is_lost(&disk);
@@ -125,9 +128,10 @@ fn values_written_after_a_check_has_stopped_at_earlier_damage_survive_a_restart(
     db.put(b"large", &large).unwrap();
     disk.corrupt(&tree(), offset_of(&db, &disk, &large[..1000]) + 9000, 1)
         .unwrap();
-    disk.corrupt(&tree(), put_first(&db, &disk), 1).unwrap();
     db.check().unwrap_err();
     db.get(b"large").unwrap_err();
+    disk.corrupt(&tree(), put_first(&db, &disk), 1).unwrap();
+    db.check().unwrap_err();
     put_later(&db);
     db.get(&[0]).unwrap_err();
     db.close().unwrap();
@@ -135,13 +139,17 @@ fn values_written_after_a_check_has_stopped_at_earlier_damage_survive_a_restart(
 }
 
 #[test]
-fn damage_that_a_check_has_found_is_known_after_a_power_loss() {
+fn a_power_loss_keeps_the_finding_of_a_check_and_the_values_written_after_it() {
     let disk = SimDisk::new();
     let db = db_with(&disk, options(ENGINES[1], DAY)).unwrap();
     disk.corrupt(&tree(), put_first(&db, &disk), 1).unwrap();
     db.check().unwrap_err();
-    let db = db_with(&disk.crash_now(0), options(ENGINES[1], DAY)).unwrap();
-    // Without that knowledge, the scrub would first pause for minutes.
+    put_later(&db);
+    let recovered = || db_with(&disk.crash_now(0), options(ENGINES[1], DAY));
+    until("a checkpoint beyond the damage", || recovered().is_ok());
+    let db = recovered().unwrap();
+    assert_eq!(value(&db, &[4]), Some(object(4)));
+    // Without that knowledge, the scrub would first pause for a minute.
     until("found", || db.damage().places > 0);
 }
 
@@ -170,6 +178,23 @@ fn a_large_transaction_fails_if_damage_was_found_while_it_was_open() {
     commit_around(&|| ()).unwrap();
     let recovered = crate::kv_on(&disk.crash_now(0)).unwrap();
     assert_eq!(recovered.get(b"small").unwrap(), Some(object(0)));
+}
+
+#[test]
+fn values_written_after_a_scrub_has_found_damage_in_the_log_survive_a_power_loss() {
+    let disk = SimDisk::new();
+    let db = db_with(&disk, options(ENGINES[0], Duration::from_millis(50))).unwrap();
+    db.put(&[0], &object(0)).unwrap();
+    let log = wal_dir().join("0000000000000001.wal");
+    disk.corrupt(&log, 4096 + 1000, 1).unwrap();
+    until("found", || db.damage().places > 0);
+    put_later(&db);
+    let recovered = || crate::db_on(&disk.crash_now(0));
+    until("a checkpoint beyond the damage", || recovered().is_ok());
+    let recovered = recovered().unwrap();
+    for number in 0..5 {
+        assert_eq!(value(&recovered, &[number]), Some(object(number)));
+    }
 }
 
 #[test]

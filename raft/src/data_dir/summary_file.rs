@@ -38,12 +38,13 @@ impl SummaryFile {
         }
     }
 
-    /// Replaces the summary of a log that begins at `start`. A failure or a crash only slows down
-    /// the next startup.
-    pub(crate) fn write(&self, summary: &LogSummary, start: Lsn) {
-        if summary.resume_at() < start + self.least_bytes {
-            return;
-        }
+    /// Returns whether `summary` saves enough of the startup with a log that begins at `start`.
+    pub(crate) fn is_worthwhile(&self, summary: &LogSummary, start: Lsn) -> bool {
+        summary.resume_at() >= start + self.least_bytes
+    }
+
+    /// Replaces the summary. After a failure or a crash, the next startup reads the whole log.
+    pub(crate) fn write(&self, summary: &LogSummary) {
         let bytes = summary.encode(self.owner);
         let written = self
             .disk

@@ -157,6 +157,10 @@ impl StoreOwner for NodeOwner {
         (applied > self.shared.current.load().backend.durable().index).then_some(reason)
     }
 
+    fn damaged_places(&self) -> u64 {
+        self.shared.known_damage().places + u64::from(self.shared.damage().is_some())
+    }
+
     fn is_awaited(&self) -> bool {
         self.shared.is_vacuum_awaited.load(Ordering::Relaxed)
     }
@@ -209,5 +213,10 @@ fn releases_log(backend: &dyn Backend) -> bool {
 
 fn write_summary(shared: &Shared, summary: &LogSummary) {
     let start = shared.wal_stats.start_lsn.load(Ordering::Relaxed);
-    shared.summary_file.write(summary, start);
+    // A sole member cannot heal. With the summary, it starts without reading the damaged record.
+    let scrub = shared.scrub.get();
+    let is_damaged = scrub.is_some_and(|it| it.log_damage().places > 0);
+    if is_damaged || shared.summary_file.is_worthwhile(summary, start) {
+        shared.summary_file.write(summary);
+    }
 }

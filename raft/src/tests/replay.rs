@@ -315,15 +315,14 @@ fn a_log_summary_file_that_is_corrupt_or_belongs_to_another_member_is_ignored() 
     let disk = SimDisk::new();
     disk.create_dir(Path::new("/data/wal")).unwrap();
     let open = |_: &Path| unreachable!("no store is opened");
-    let mut config = Config::new("/data", Arc::new(disk.clone()), Arc::new(open));
-    config.wal_segment_bytes = 0;
+    let config = Config::new("/data", Arc::new(disk.clone()), Arc::new(open));
     let owner = |member_id| Identity {
         cluster_id: 1,
         member_id,
     };
     let file_of = |member_id| SummaryFile::new(&config, owner(member_id));
     let summary = summary_of(14, 7).unwrap();
-    file_of(2).write(&summary, 0);
+    file_of(2).write(&summary);
     assert_eq!(file_of(2).read(), Some(summary));
     assert_eq!(file_of(3).read(), None);
 

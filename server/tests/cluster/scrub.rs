@@ -165,6 +165,32 @@ fn damage_that_no_request_reads_is_found_and_reported() {
 }
 
 #[test]
+fn a_sole_member_keeps_the_writes_behind_a_damaged_log_record() {
+    let mut cluster = Cluster::start(1, &["--scrub-interval", "200ms"]);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let client = cluster.client();
+    runtime.block_on(put(&client, "old", "in the log")).unwrap();
+    let member = &mut cluster.members[0];
+    let path = member.files().join("wal/0000000000000001.wal");
+    let bytes = std::fs::read(&path).unwrap();
+    let at = bytes.windows(10).position(|it| it == b"in the log");
+    let file = File::options().write(true).open(&path).unwrap();
+    file.write_all_at(b"fake", at.unwrap() as u64).unwrap();
+    file.sync_all().unwrap();
+    member.wait_for_metric("varve_damaged_places", 1.0..=f64::MAX);
+    runtime.block_on(put(&client, "new", "behind it")).unwrap();
+    assert!(member.signal("TERM").success());
+
+    cluster.spawn(0);
+    for (key, value) in [("old", "in the log"), ("new", "behind it")] {
+        wait_until("it serves the key", || {
+            let read = runtime.block_on(cluster.client().get(key.as_bytes()));
+            read.is_ok_and(|it| it.unwrap().value == value.as_bytes())
+        });
+    }
+}
+
+#[test]
 fn damage_that_a_read_has_found_is_reported_again_after_a_kill() {
     let mut cluster = Cluster::start(1, &["--value-compression=none"]);
     cluster.wait_healthy();

@@ -58,8 +58,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use super::names::BTREE;
 use super::{
     Applied, Backend, BackendError, Batch, Bounds, CheckReport, CheckpointReason, Damage,
-    Direction, MAX_TREES, Read, Result, ScrubStep, Settings, Snapshot, Stats, Sums, TreeId,
-    VacuumExtent, ValueStats,
+    DamageLog, Direction, MAX_TREES, Read, Result, ScrubStep, Settings, Snapshot, Stats, Sums,
+    TreeId, VacuumExtent, ValueStats,
 };
 use crate::forward::forward;
 use crate::threads::{Mutex, lock};
@@ -314,8 +314,10 @@ struct Layer {
     codec: Codec,
     cache: BaseCache,
     counters: Counters,
-    /// How often this layer has found damage, or was told of it.
-    findings: AtomicU64,
+    /// The invalid bases and deltas that were found. The storage engine logs its own damage.
+    damage: DamageLog,
+    /// The number of calls of [`Backend::suspect_damage`].
+    suspicions: AtomicU64,
 }
 
 /// The counts for [`ValueStats`] since the store was opened.
@@ -333,7 +335,8 @@ impl Layer {
             codec,
             cache: BaseCache::default(),
             counters: Counters::default(),
-            findings: AtomicU64::new(0),
+            damage: DamageLog::default(),
+            suspicions: AtomicU64::new(0),
         })
     }
 
@@ -344,8 +347,10 @@ impl Layer {
     }
 
     fn note_if_damage(&self, error: &BackendError) {
-        if error.is_damage() {
-            self.findings.fetch_add(1, Ordering::Relaxed);
+        if let BackendError::Corrupt { what, .. } = error {
+            // The text names the key or the base, so a repeated read finds the same place.
+            let place = crc32c::crc32c(what.as_bytes());
+            self.damage.note(place.into(), error);
         }
     }
 }
@@ -396,7 +401,7 @@ impl Engine {
 
     /// Returns a count that rises with each finding of damage anywhere in the store.
     fn findings(&self) -> u64 {
-        self.layer.findings.load(Ordering::Relaxed) + self.inner.damage().places
+        self.layer.suspicions.load(Ordering::Relaxed) + self.damage().places
     }
 
     fn wants_sweep(&self, is_idle: bool) -> bool {
@@ -429,11 +434,18 @@ impl Backend for Engine {
         if self.is_marked.load(Ordering::SeqCst) {
             report = self.uncached()?.check_values().and(report);
         }
-        report.inspect_err(|error| self.layer.note_if_damage(error))
+        if report.as_ref().is_err_and(BackendError::is_damage) {
+            self.suspect_damage();
+        }
+        report
+    }
+
+    fn damage(&self) -> Damage {
+        self.inner.damage().and(self.layer.damage.damage())
     }
 
     fn suspect_damage(&self) {
-        self.layer.findings.fetch_add(1, Ordering::Relaxed);
+        self.layer.suspicions.fetch_add(1, Ordering::Relaxed);
         self.inner.suspect_damage();
     }
 
@@ -498,6 +510,5 @@ impl Backend for Engine {
         fn scrub_step(&self, budget_bytes: u64) -> ScrubStep;
         fn scrub_position(&self) -> Vec<u8>;
         fn resume_scrub(&self, position: &[u8]);
-        fn damage(&self) -> Damage;
     }
 }

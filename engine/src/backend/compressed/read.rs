@@ -36,14 +36,17 @@ fn name_of(tree: TreeId, key: &[u8]) -> String {
     format!("tree {}, key {:?}", tree.0, String::from_utf8_lossy(key))
 }
 
-fn damaged(tree: TreeId, key: &[u8]) -> BackendError {
-    let name = name_of(tree, key);
-    corrupt(format!("{name}: the compressed value is invalid"))
-}
-
 impl<T: Deref<Target: Read>> Compressed<T> {
     pub(super) fn codec(&self) -> &Codec {
         &self.layer.codec
+    }
+
+    /// Notes that the value of `key` cannot be decoded, and returns the error.
+    fn damaged(&self, tree: TreeId, key: &[u8]) -> BackendError {
+        let name = name_of(tree, key);
+        let error = corrupt(format!("{name}: the compressed value is invalid"));
+        self.layer.note_if_damage(&error);
+        error
     }
 
     /// Replaces `out` by the value of `key`, whose form is `encoded`.
@@ -61,8 +64,7 @@ impl<T: Deref<Target: Read>> Compressed<T> {
             }
             None => None,
         };
-        let decoded = decoded.ok_or_else(|| damaged(tree, key));
-        decoded.inspect_err(|error| self.layer.note_if_damage(error))
+        decoded.ok_or_else(|| self.damaged(tree, key))
     }
 
     /// Parses the first bytes of a stored value, and passes its uncompressed prefixes (heads) to
@@ -110,7 +112,7 @@ impl<T: Deref<Target: Read>> Compressed<T> {
         match self.glimpse(tree, stored, |_| ()) {
             Glimpse::Encoded(Body::Delta(delta), _) => Ok(Some((delta.base, delta.length))),
             Glimpse::Encoded(..) | Glimpse::AsItIs => Ok(None),
-            Glimpse::Unclear if stored.is_whole() => Err(damaged(tree, key)),
+            Glimpse::Unclear if stored.is_whole() => Err(self.damaged(tree, key)),
             Glimpse::Unclear => {
                 let whole = self.inner.get(tree, key)?.unwrap_or_default();
                 self.delta_of(tree, key, &Peek::whole(whole))

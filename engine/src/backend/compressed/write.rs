@@ -72,7 +72,7 @@ pub(super) struct CompressedBatch<'b> {
 
 impl<'b> CompressedBatch<'b> {
     pub(super) fn begin(engine: &'b Engine) -> Result<Self> {
-        if engine.layer.findings.load(Ordering::Relaxed) > 0 {
+        if !engine.layer.damage.is_empty() {
             engine.inner.suspect_damage();
         }
         let inner = engine.inner.begin()?;

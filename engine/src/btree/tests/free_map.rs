@@ -107,7 +107,7 @@ fn a_free_map_of_several_chunks_and_directory_pages_reads_back_as_written() {
         (&read.directory, &read.chunks),
         (&map.directory, &map.chunks)
     );
-    assert_eq!((read.table.len(), &read.segments), (2, &map.segments));
+    assert_eq!((read.table.len(), &read.segments), (3, &map.segments));
     assert_eq!(read.live(), space.live());
     // A directory that names more chunks than the file has is rejected.
     assert!(load(map.directory[0], CHUNK_PAGES).is_err());

@@ -52,6 +52,7 @@ fn new_segment_files_get_larger_as_the_log_gets_longer() {
 fn reusing_the_small_first_segments_keeps_the_log_files_within_32_mib() {
     let disk = SimDisk::new();
     let opened = Wal::open_growing(
+        0,
         Arc::new(disk.clone()),
         dir(),
         usual(99),
