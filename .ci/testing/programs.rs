@@ -6,6 +6,7 @@ use std::process::Command;
 
 /// Brings programs of the workspace up to date, in the profile and the target directory of the
 /// calling test. Returns their folder. It reuses most of what `cargo test --workspace` has built.
+/// It builds nothing if `VARVE_TEST_PROGRAMS_ARE_BUILT` is set, because cargo would wait for any other build.
 ///
 /// # Panics
 ///
@@ -14,6 +15,9 @@ pub fn build(programs: &[&str], features: &[&str]) -> PathBuf {
     let test = std::env::current_exe().expect("the path of this test");
     // A test is `TARGET/PROFILE/deps/NAME`, or `TARGET/TRIPLE/PROFILE/deps/NAME`.
     let folder = test.ancestors().nth(2).expect("the folder of a profile");
+    if std::env::var_os("VARVE_TEST_PROGRAMS_ARE_BUILT").is_some() {
+        return folder.to_owned();
+    }
     let profile = folder.file_name().expect("the name of a profile");
     let mut cargo = Command::new(env!("CARGO"));
     // Selecting `--workspace` and an arbitrary test gives the dependencies the same features as in

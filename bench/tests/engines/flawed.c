@@ -1,14 +1,21 @@
-/* The template behind a wrapper that breaks one rule of varve_engine.h. The string FLAW chooses the
- * rule, and flaws.rs names the case that finds it. With any other string the engine is correct. */
+/* The template behind a wrapper that breaks one rule of varve_engine.h. The environment variable FLAW
+ * chooses the rule, and flaws.rs names the case that finds it. With any other value the engine is correct. */
 #define _GNU_SOURCE
 #include <limits.h>
 #include <signal.h>
 #include <stdbool.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
-#define HAS(flaw) (strcmp(FLAW, flaw) == 0)
+#define FLAW getenv("FLAW")
+/* Each use compares the strings only once. */
+#define HAS(flaw) ({ \
+    static _Atomic int answer; \
+    if (!answer) answer = strcmp(FLAW, flaw) == 0 ? 1 : -1; \
+    answer == 1; \
+})
 #define MIB (1 << 20)
 
 static int flawed_fsync(int descriptor) {

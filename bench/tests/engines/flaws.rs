@@ -1,24 +1,31 @@
 //! Tests that the conformance suite detects a violation of each rule of `varve_engine.h`.
 //! `flawed.c` has the faulty engines.
 
+use std::fs;
 use std::process::Output;
+use std::sync::LazyLock;
 
-use tempfile::TempDir;
 use varve_testing::programs::c_engine;
 
 use crate::in_c::TEMPLATE;
-use crate::{bench, succeed, text};
+use crate::{bench, text};
 
 /// Maximum number of runs that a conformance case gets to detect its flaw.
 const TRIES: usize = 3;
 
-/// Returns a folder with `it.so`, an engine with this flaw.
-fn build(flaw: &str) -> TempDir {
+/// Runs `varve-bench conformance` on the engine with this flaw.
+fn conformance(flaw: &str, arguments: &str, variables: &[(&str, &str)]) -> Output {
+    static LIBRARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("template.c"), TEMPLATE).unwrap();
+        fs::read(c_engine(folder.path(), "it", include_str!("flawed.c"))).unwrap()
+    });
     let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("template.c"), TEMPLATE).unwrap();
-    let source = format!("#define FLAW {flaw:?}\n{}", include_str!("flawed.c"));
-    c_engine(folder.path(), "it", &source);
-    folder
+    fs::write(folder.path().join("it.so"), &*LIBRARY).unwrap();
+    let line = format!("conformance it.so {arguments}");
+    let mut command = bench(folder.path(), line.trim_end());
+    command.env("FLAW", flaw).envs(variables.iter().copied());
+    command.output().unwrap()
 }
 
 /// Checks each line of a table: a flaw, the case that finds it, and a part of the message.
@@ -27,12 +34,7 @@ fn assert_found(table: &str) {
     for line in table.lines() {
         let (flaw, rest) = line.trim().split_once(' ').unwrap();
         let (case, message) = rest.trim().split_once(' ').unwrap();
-        let folder = build(flaw);
-        let run = || {
-            bench(folder.path(), &format!("conformance it.so --case {case}"))
-                .output()
-                .unwrap()
-        };
+        let run = || conformance(flaw, &format!("--case {case}"), &[]);
         let is_found = |output: &Output| {
             let printed = text(output);
             let failure = printed.split_once(&format!("flawed: {case}: "));
@@ -57,7 +59,8 @@ fn assert_found(table: &str) {
 #[test]
 #[ignore = "slow"]
 fn an_engine_without_a_flaw_passes_conformance() {
-    succeed(build("none").path(), "conformance it.so");
+    let output = conformance("none", "", &[]);
+    assert!(output.status.success(), "{}", text(&output));
 }
 
 #[test]
@@ -70,12 +73,8 @@ fn an_engine_that_terminates_its_process_fails_conformance() {
 #[ignore = "slow"]
 fn an_engine_that_hangs_fails_conformance() {
     assert_found("get_deadlocks_in_a_visitor nested-reads deadlock: no thread");
-    let folder = build("write_spins");
-    let mut command = bench(folder.path(), "conformance it.so --case kills");
-    let output = command
-        .env("VARVE_CONFORMANCE_TIMEOUT", "3")
-        .output()
-        .unwrap();
+    let timeout = ("VARVE_CONFORMANCE_TIMEOUT", "3");
+    let output = conformance("write_spins", "--case kills", &[timeout]);
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output).contains("timeout:"), "{}", text(&output));
 }
@@ -219,9 +218,8 @@ fn conformance_detects_bugs_in_optional_methods() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn conformance_detects_an_engine_that_does_not_sync_large_files() {
-    let folder = build("sync_skips_large_files");
-    let mut command = bench(folder.path(), "conformance it.so --case power-losses");
-    let printed = text(&command.output().unwrap());
+    let output = conformance("sync_skips_large_files", "--case power-losses", &[]);
+    let printed = text(&output);
     match printed.split_once("unsupported here: ") {
         Some((_, why)) => varve_testing::skip::unsupported(why.lines().next().unwrap()),
         None => assert!(printed.contains("times power loss: "), "{printed}"),

@@ -86,7 +86,22 @@ fn all_engines_are_benchmarked_with_the_same_operation_counts() {
     assert!(!printed.contains("too few flushes"), "{printed}");
 }
 
-/// A separate test, because the test above skips RocksDB if its library is missing.
+/// With the Cargo feature `engines`, the test above drives the engines of other crates directly.
+#[test]
+fn every_engine_is_benchmarked_under_the_revisioned_store() {
+    let folder = tempfile::tempdir().unwrap();
+    for name in varve_engine::backend::names() {
+        let flags = format!("--repeats 1 --in-flight 4 --step-time 0s --only varve-{name}");
+        succeed(
+            folder.path(),
+            &format!("{SMALL} {flags} --json {name}.json"),
+        );
+        let result = read(&folder.path().join(format!("{name}.json")));
+        assert_eq!(result["trials"][0]["outcome"]["load"]["count"], 2000);
+    }
+}
+
+/// A separate test, because the first test skips RocksDB if its library is missing.
 #[test]
 #[ignore = "needs RocksDB"]
 fn rocksdb_is_benchmarked_with_the_same_operation_counts_as_the_other_engines() {

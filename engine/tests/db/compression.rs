@@ -100,7 +100,7 @@ fn change(kv: &Kv, model: &mut Model, random: &mut Random) {
 }
 
 #[test]
-fn a_kv_returns_the_same_values_when_compression_is_enabled_or_disabled() {
+fn a_kv_returns_the_same_values_with_and_without_compression_on_every_engine() {
     let engines = backend::names();
     for (seed, engine) in engines
         .iter()

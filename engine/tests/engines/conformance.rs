@@ -93,6 +93,8 @@ fn parallel_readers_agree_with_the_model_on_every_engine() {
     }
 }
 
+const QUICK_CASES: [&str; 2] = ["kills", "failing-syncs"];
+
 /// Runs the chosen cases of the suite on every engine.
 fn run_suite(is_chosen: impl Fn(&str) -> bool) {
     let mut failures = Vec::new();
@@ -114,13 +116,13 @@ fn run_suite(is_chosen: impl Fn(&str) -> bool) {
 
 #[test]
 fn every_durable_engine_survives_kills_and_reports_failed_syncs() {
-    run_suite(|case| ["kills", "failing-syncs"].contains(&case));
+    run_suite(|case| QUICK_CASES.contains(&case));
 }
 
 #[test]
 #[ignore = "slow"]
-fn every_engine_passes_the_whole_conformance_suite() {
-    run_suite(|_| true);
+fn every_engine_passes_the_rest_of_the_conformance_suite() {
+    run_suite(|case| !QUICK_CASES.contains(&case));
 }
 
 /// Returns the number of runs for each shape of keys. `VARVE_CONFORMANCE_ROUNDS` raises it for a

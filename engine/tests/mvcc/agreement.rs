@@ -212,7 +212,7 @@ fn disagreement(version: ClusterVersion) -> Option<String> {
 }
 
 #[test]
-fn all_members_give_the_same_replies_and_hashes_also_at_the_limits() {
+fn members_on_every_engine_give_the_same_replies_and_hashes_also_at_the_limits() {
     assert_eq!(disagreement(ClusterVersion::NEWEST), None);
 }
 

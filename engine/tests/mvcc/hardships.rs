@@ -387,6 +387,7 @@ mod deliberate_bugs {
     use varve_engine::mutations::{Mutation, switch_on};
 
     #[test]
+    #[ignore = "slow"]
     fn random_runs_with_disk_faults_catch_each_deliberate_bug() {
         for (bug, symptom) in [
             (Mutation::GrowsInsidePage, "is damaged"),

@@ -218,6 +218,41 @@ fn conclude(arguments: &Arguments, totals: Totals, took: Duration) -> bool {
     }
 }
 
+/// Returns the fault profile in which a deliberate bug shows soonest. `None` stands for the usual
+/// mix of profiles.
+fn revealing_profile(mutation: Mutation) -> Option<Profile> {
+    Some(match mutation {
+        // This bug shows only when members leave, and rarely.
+        Mutation::UnsettledCommit => Profile::Membership,
+        // Only this fault profile checks the rules that these deliberate bugs break.
+        Mutation::AbandonedSent
+        | Mutation::OvertakenRepeated
+        | Mutation::LostWritesFillWindow
+        | Mutation::ArrivingBytesUnheard
+        | Mutation::LeasesAgeWithoutQuorum => Profile::BadLinks,
+        // These bugs appear when a leader is partitioned from the other members but not from a
+        // client.
+        Mutation::DeposedRenewal | Mutation::StaleRead => Profile::Network,
+        // These bugs appear when a member restarts during an election.
+        Mutation::VoteNotPersisted | Mutation::TermForgotten => Profile::Disks,
+        Mutation::CrawlingLeaderLeads
+        | Mutation::LeasesHeldForEver
+        | Mutation::FlappingLeaderLeads => Profile::Degraded,
+        Mutation::CutLinkIgnored
+        | Mutation::DownLeaderAwaited
+        | Mutation::IsolationUnnoticed
+        | Mutation::SlowLeaderLeads => Profile::Failovers,
+        Mutation::StuckDiskUnnoticed
+        | Mutation::UnboundedBacklog
+        | Mutation::WaitingRenewalIgnored => Profile::StuckDisks,
+        Mutation::FullLeaderLeads => Profile::FullStores,
+        Mutation::LeaderStarved => Profile::Crowded,
+        Mutation::LateWriteIgnored => Profile::Single,
+        Mutation::ContextRepeated => Profile::Pauses,
+        _ => return None,
+    })
+}
+
 /// Runs seeds with one deliberate bug, or with each in turn. Returns whether every bug was
 /// found.
 fn find_mutations(arguments: &Arguments, name: &str) -> bool {
@@ -226,34 +261,8 @@ fn find_mutations(arguments: &Arguments, name: &str) -> bool {
         if name != ALL && name != known {
             continue;
         }
-        // This bug shows only when members leave, and rarely.
-        let profile = match mutation {
-            Mutation::UnsettledCommit => arguments.profile.or(Some(Profile::Membership)),
-            // Only this fault profile checks the rules that these deliberate bugs break.
-            Mutation::AbandonedSent
-            | Mutation::OvertakenRepeated
-            | Mutation::LostWritesFillWindow
-            | Mutation::ArrivingBytesUnheard
-            | Mutation::LeasesAgeWithoutQuorum => arguments.profile.or(Some(Profile::BadLinks)),
-            // These bugs appear when a leader is partitioned from the other members but not from a
-            // client.
-            Mutation::DeposedRenewal | Mutation::StaleRead => {
-                arguments.profile.or(Some(Profile::Network))
-            }
-            // These bugs appear when a member restarts during an election.
-            Mutation::VoteNotPersisted | Mutation::TermForgotten => {
-                arguments.profile.or(Some(Profile::Disks))
-            }
-            Mutation::CrawlingLeaderLeads
-            | Mutation::LeasesHeldForEver
-            | Mutation::FlappingLeaderLeads => arguments.profile.or(Some(Profile::Degraded)),
-            Mutation::LateWriteIgnored => arguments.profile.or(Some(Profile::Single)),
-            Mutation::CutLinkIgnored => arguments.profile.or(Some(Profile::Failovers)),
-            Mutation::ContextRepeated => arguments.profile.or(Some(Profile::Pauses)),
-            _ => arguments.profile,
-        };
         let arguments = &Arguments {
-            profile,
+            profile: arguments.profile.or(revealing_profile(mutation)),
             ..arguments.clone()
         };
         let (totals, took) = run_seeds(arguments, Some(mutation), false);

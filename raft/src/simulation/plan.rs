@@ -232,3 +232,19 @@ impl RunPlan {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `varve-sim` finds some deliberate bugs with one profile, so a long run must have them all.
+    #[test]
+    fn the_seeds_of_a_run_cover_every_profile() {
+        for profile in Profile::value_variants() {
+            assert!(
+                (0..100).any(|seed| Profile::of(seed) == *profile),
+                "{profile:?}"
+            );
+        }
+    }
+}

@@ -4,6 +4,8 @@
 use std::fs;
 use std::path::Path;
 
+use varve_engine::backend::conformance::Random;
+
 use crate::common::damage::{
     assert_three_started_voters, files, flip, known, says, wait_healed, wait_published,
 };
@@ -111,7 +113,9 @@ async fn a_member_that_lost_its_log_heals() {
 async fn a_member_that_lost_a_middle_log_segment_heals() {
     let cluster = Cluster::start(3, &[]);
     let client = cluster.client();
-    let value = "v".repeat(1 << 20);
+    // The log would compress a regular value to almost nothing.
+    let mut random = Random::new(1);
+    let value = String::from_iter((0..1 << 20).map(|_| char::from(random.below(128) as u8)));
     let segments = |data: &Path| files(&data.join("wal"), ".wal");
     for number in 0.. {
         // Retried, because only the data matters here and the disk may be slow.

@@ -239,7 +239,7 @@ fn compare(mut engine: Engine, seed: u64) -> usize {
 }
 
 #[test]
-fn a_deferred_deletion_always_reads_like_an_immediate_one() {
+fn a_deferred_deletion_reads_like_an_immediate_one_on_every_engine() {
     let seeds = std::env::var("VARVE_DELETION_SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
     let mut with_pieces = 0;
     for seed in 0..seeds {

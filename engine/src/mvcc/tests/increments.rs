@@ -141,7 +141,7 @@ proptest! {
 
     /// The second member has a different clock, and removes history at other times.
     #[test]
-    fn an_incremental_chain_restores_the_same_store_as_a_full_snapshot(
+    fn an_incremental_chain_restores_the_same_store_as_a_full_snapshot_on_every_engine(
         steps in steps(),
         chunk_bytes in prop_oneof![Just(0), 1..9000_usize],
         takes_turns in any::<bool>(),
