@@ -60,5 +60,6 @@ impl<S: Snapshot> Snapshot for Held<S> {
     forward! { state:
         fn applied(&self) -> Applied;
         fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool;
+        fn note_damage(&self, what: &str);
     }
 }

@@ -257,6 +257,10 @@ pub trait Snapshot: Read + Send + Sync {
     fn may_wait(&self, _get: Option<(TreeId, &[u8])>) -> bool {
         false
     }
+
+    /// Reports a value that the engine has returned, but that its reader cannot decode. The engine
+    /// counts it in [`Backend::damage`].
+    fn note_damage(&self, _what: &str) {}
 }
 
 /// A write batch. Reads through the batch see its changes, and dropping the batch discards them.

@@ -201,6 +201,7 @@ impl Read for WithoutUnapplied<Arc<dyn Snapshot>> {
 impl Snapshot for WithoutUnapplied<Arc<dyn Snapshot>> {
     forward! { stored:
         fn applied(&self) -> Applied;
+        fn note_damage(&self, what: &str);
     }
 }
 

@@ -348,6 +348,7 @@ impl Snapshot for LongKeys<Arc<dyn Snapshot>> {
     forward! { stored:
         fn applied(&self) -> Applied;
         fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool;
+        fn note_damage(&self, what: &str);
     }
 }
 

@@ -145,7 +145,8 @@ impl MvccState {
             if self.has_pieces {
                 record[0] = FORMAT_WITH_PIECES;
             }
-            batch.put(META, STATE, &record)?;
+            // Each start needs the record, so it must not share a checksum with users' values.
+            batch.put_near(META, STATE, &record)?;
         }
         if self.pruned != before.pruned {
             batch.put(META, PRUNED, &self.pruned.log_key())?;

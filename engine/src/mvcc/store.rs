@@ -560,7 +560,7 @@ impl WriteTxn<'_> {
         if name.starts_with(RESERVED) {
             return Err(MvccError::ReservedName(name.to_vec()));
         }
-        Ok(self.writer.batch.put(META, name, value)?)
+        Ok(self.writer.batch.put_near(META, name, value)?)
     }
 
     /// Returns the record stored under `name`, changes of this batch included.

@@ -11,7 +11,7 @@ use super::budget::StepBudget;
 use super::check::{self, MvccReport};
 use super::deletion::Mask;
 use super::entries::{decode, key_value, newest_change, oldest_change, range_sums};
-use super::error::Result;
+use super::error::{MvccError, Result};
 use super::history::{Walk, live_record, version_at};
 use super::keys::Revision;
 use super::options::{RangeEnd, RangeLimits};
@@ -55,6 +55,16 @@ impl View {
 
     pub(super) fn read(&self) -> &dyn Read {
         &*self.snapshot
+    }
+
+    /// Returns `result`. If it tells of a damaged entry, the engine learns of that, and keeps later
+    /// values away from the damage.
+    #[inline]
+    pub(super) fn noted<T>(&self, result: Result<T>) -> Result<T> {
+        if let Err(error @ MvccError::Damaged { .. }) = &result {
+            self.snapshot.note_damage(&error.to_string());
+        }
+        result
     }
 
     pub(super) fn into_entries(self) -> Arc<dyn Snapshot> {
@@ -163,7 +173,7 @@ impl View {
         let Some(bytes) = self.read().get(LATEST, key)? else {
             return Ok(None);
         };
-        let record = decode(LATEST, key, &bytes)?;
+        let record = self.noted(decode(LATEST, key, &bytes))?;
         Ok(Some(found(key_value(key, &record))))
     }
 
@@ -190,7 +200,8 @@ impl View {
     pub fn range(&self, request: &RangeRequest<'_>) -> Result<RangeResponse> {
         let at = ReadAt::new(request.revision, &self.state, false)?;
         let reads = &mut StepBudget::unbounded();
-        Ok(range::range(self.read(), at, request, usize::MAX, reads)?.response)
+        let answer = range::range(self.read(), at, request, usize::MAX, reads);
+        Ok(self.noted(answer)?.response)
     }
 
     /// Answers `request` by calling `visit` for each key, borrowed from the pages. If
@@ -208,8 +219,8 @@ impl View {
         let at = ReadAt::new(request.revision, &self.state, false)?;
         let mut cursor = RangeCursor::default();
         let budget = &mut StepBudget::unbounded();
-        let end = cursor.step(self.read(), at, request, budget, OnBreak::Cut, visit)?;
-        Ok(end.unwrap_or_default())
+        let end = cursor.step(self.read(), at, request, budget, OnBreak::Cut, visit);
+        Ok(self.noted(end)?.unwrap_or_default())
     }
 
     /// Calls `found` with the record that `key` had at `revision`. 0 or less is the
@@ -228,7 +239,7 @@ impl View {
             ReadAt::Latest => return self.get(key, found),
             ReadAt::Revision(revision) => Revision::last_of(revision),
         };
-        let version = version_at(self.read(), key, revision)?;
+        let version = self.noted(version_at(self.read(), key, revision))?;
         let live = live_record(version.as_ref());
         Ok(live.map(|record| found(key_value(key, &record))))
     }
@@ -254,7 +265,7 @@ impl View {
             direction,
             needs_values: true,
         };
-        range::walk(read, at, range, None, walk, budget, visit).map(|_| ())
+        self.noted(range::walk(read, at, range, None, walk, budget, visit).map(drop))
     }
 
     /// Continues the answer to `request` at `cursor`. The step ends when `visit` returns `Break`,
@@ -277,7 +288,7 @@ impl View {
     ) -> Result<Option<RangeEnd>> {
         let at = ReadAt::new(request.revision, &self.state, false)?;
         let budget = &mut StepBudget::from(limits);
-        cursor.step(self.read(), at, request, budget, OnBreak::Pause, visit)
+        self.noted(cursor.step(self.read(), at, request, budget, OnBreak::Pause, visit))
     }
 
     /// Counts the keys in `range` at `revision`. 0 or less is the newest revision, which
@@ -288,7 +299,7 @@ impl View {
     /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn count(&self, range: KeyRange<'_>, revision: i64) -> Result<i64> {
         let at = ReadAt::new(revision, &self.state, false)?;
-        range::count(self.read(), at, range)
+        self.noted(range::count(self.read(), at, range))
     }
 
     /// Returns the bytes of all keys, values and history as the engine holds them, without the overhead of its pages.
@@ -383,7 +394,7 @@ impl View {
     /// # Errors
     /// `WriteInReadTxn`, `TxnReadsTooMuch`, and those of [`View::range`].
     pub fn read_txn(&self, request: &TxnRequest<'_>) -> Result<TxnResponse> {
-        txn::read(self.read(), &self.state, request, false)
+        self.noted(txn::read(self.read(), &self.state, request, false))
     }
 
     /// Answers a transaction without writes for a member of a cluster. As in etcd, a range at a
@@ -393,7 +404,7 @@ impl View {
     /// # Errors
     /// Returns the errors of [`View::read_txn`].
     pub fn read_txn_as_etcd(&self, request: &TxnRequest<'_>) -> Result<TxnResponse> {
-        txn::read(self.read(), &self.state, request, true)
+        self.noted(txn::read(self.read(), &self.state, request, true))
     }
 
     /// Returns the record that another layer stored under `name`

@@ -90,12 +90,13 @@ impl<O: StoreOwner> UpkeepTask<O> {
         }
     }
 
-    /// Returns whether the last checkpoint is older than the first write after a finding of damage,
-    /// and a new one would be newer. A recovery from it might need the damaged bytes.
+    /// Returns whether the last checkpoint is older than a finding of damage, or than the first
+    /// write after it. A recovery from that checkpoint might need the damaged bytes.
     fn is_behind_damage(&mut self, applied: u64, backend: &dyn Backend) -> bool {
         let places = self.owner.damaged_places();
         if std::mem::replace(&mut self.damaged_places, places) != places {
             self.damaged_at = Some(applied);
+            return true;
         }
         self.damaged_at.is_some_and(|damaged_at| {
             let durable = backend.durable().index;

@@ -252,6 +252,7 @@ impl Snapshot for Recorded<Arc<dyn Snapshot>, SnapshotNotes> {
     forward! { inner:
         fn applied(&self) -> Applied;
         fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool;
+        fn note_damage(&self, what: &str);
     }
 }
 

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use varve_engine::backend::conformance::Random;
-use varve_engine::db::{Db, Options};
+use varve_engine::db::{Db, Keys, Options};
 use varve_engine::disk::{Disk, OpenMode, SimDisk};
+use varve_types::RangeRequest;
 
 use crate::hooked::HookedDisk;
 use crate::{db_with, dir, until, value, wal_dir};
@@ -54,10 +55,15 @@ fn offset_of(db: &Db, disk: &SimDisk, wanted: &[u8]) -> u64 {
     find(disk, wanted)
 }
 
-fn find(disk: &SimDisk, wanted: &[u8]) -> u64 {
+fn content(disk: &SimDisk) -> Vec<u8> {
     let file = disk.open(&tree(), OpenMode::Existing).unwrap();
     let mut bytes = vec![0; file.len().unwrap() as usize];
     file.read_at(&mut bytes, 0).unwrap();
+    bytes
+}
+
+fn find(disk: &SimDisk, wanted: &[u8]) -> u64 {
+    let bytes = content(disk);
     let offset = bytes.windows(wanted.len()).position(|it| it == wanted);
     offset.unwrap() as u64
 }
@@ -118,6 +124,59 @@ fn values_written_after_a_read_has_found_a_damaged_delta_survive_a_restart() {
     put_later(&db);
     db.close().unwrap();
     assert_only_the_first_is_lost(&disk);
+}
+
+#[test]
+fn values_written_after_a_read_has_found_a_damaged_record_survive_a_restart() {
+    let reads: [fn(&Db) -> bool; 3] = [
+        |db| db.get(&[0]).is_err(),
+        |db| db.range(&RangeRequest::key(&[0])).is_err(),
+        |db| db.iter(Keys::prefix([0]), 0).any(|it| it.is_err()),
+    ];
+    for fails in reads {
+        let disk = SimDisk::new();
+        let db = db_with(&disk, options(ENGINES[0], Duration::ZERO)).unwrap();
+        db.put(&[0], &MARKER).unwrap();
+        let flags = offset_of(&db, &disk, &MARKER) - 6;
+        disk.corrupt(&tree(), flags, 0x40).unwrap();
+        assert!(fails(&db) && fails(&db));
+        assert_eq!(db.damage().places, 1);
+        put_later(&db);
+        db.close().unwrap();
+        assert_only_the_first_is_lost(&disk);
+    }
+}
+
+#[test]
+fn a_store_opens_although_its_newest_value_segment_is_damaged() {
+    let disk = SimDisk::new();
+    let db = db_with(&disk, options(ENGINES[0], Duration::ZERO)).unwrap();
+    let offset = put_first(&db, &disk);
+    db.close().unwrap();
+    disk.corrupt(&tree(), offset, 1).unwrap();
+    let db = crate::db_on(&disk).unwrap();
+    put_later(&db);
+    db.close().unwrap();
+    assert_only_the_first_is_lost(&disk);
+}
+
+#[test]
+fn a_damaged_page_of_the_free_map_is_replaced_without_a_later_write() {
+    const BITMAP: u8 = 4;
+    let disk = SimDisk::new();
+    let db = db_with(&disk, options(ENGINES[0], Duration::from_millis(50))).unwrap();
+    put_first(&db, &disk);
+    let bytes = content(&disk);
+    let pages = (0..).zip(bytes.chunks(4096));
+    for (number, _) in pages.filter(|(_, page)| page[4..8] == [BITMAP, 0, 0, 0]) {
+        disk.corrupt(&tree(), number * 4096 + 2000, 1).unwrap();
+    }
+    until("found", || db.damage().places > 0);
+    until("replaced", || crate::db_on(&disk.crash_now(0)).is_ok());
+    db.close().unwrap();
+    let db = crate::db_on(&disk).unwrap();
+    db.check().unwrap();
+    assert_eq!(value(&db, &[0]), Some(object(0)));
 }
 
 #[test]

@@ -2,8 +2,8 @@
 //! former cluster still run.
 
 use std::path::Path;
-use std::time::Duration;
 
+use crate::common::damage::wait_published;
 use crate::common::{Cluster, get, put, run_to_end, run_varvectl, wait_until};
 
 const SAYS_WHAT_TO_DO: &str = "Stop the one that is left over from the former cluster";
@@ -30,18 +30,6 @@ fn restore(cluster: &Cluster, index: usize, file: &Path) -> String {
     let (_, text, code) = run_varvectl(&arguments);
     assert_eq!(code, Some(0), "{text}");
     text.trim_end().rsplit(' ').next().unwrap().to_owned()
-}
-
-/// Waits until the cluster knows that all of its members have run.
-async fn wait_published(cluster: &Cluster) {
-    let has_run = |member: &varve_protocol::Member| !member.client_urls.is_empty();
-    loop {
-        let members = cluster.client().member_list(true).await;
-        if members.is_ok_and(|listed| listed.body.members.iter().all(has_run)) {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 /// Starts three members and saves a snapshot, after which they write more.

@@ -347,10 +347,8 @@ impl Layer {
     }
 
     fn note_if_damage(&self, error: &BackendError) {
-        if let BackendError::Corrupt { what, .. } = error {
-            // The text names the key or the base, so a repeated read finds the same place.
-            let place = crc32c::crc32c(what.as_bytes());
-            self.damage.note(place.into(), error);
+        if matches!(error, BackendError::Corrupt { .. }) {
+            self.damage.note_unplaced(&error.to_string());
         }
     }
 }

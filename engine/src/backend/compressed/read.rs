@@ -306,4 +306,8 @@ impl Snapshot for Compressed<Arc<dyn Snapshot>> {
         self.inner.may_wait(get)
             || self.inner.may_wait(None) && get.and_then(needs_cold_base) == Some(true)
     }
+
+    fn note_damage(&self, what: &str) {
+        self.layer.damage.note_unplaced(what);
+    }
 }

@@ -50,7 +50,9 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
     let (pin, live, segments, mut new_pages) = {
         let mut space = store.space();
         let pin = store.published().seal();
-        if pin.number == last.meta.state.number {
+        let damage = store.page_file().damage_log();
+        let is_map_damaged = || last.free_map.pages().any(|page| damage.has(page.0));
+        if pin.number == last.meta.state.number && !is_map_damaged() {
             drop((pin, space));
             store.recycle();
             truncation::after_checkpoint(store)?;

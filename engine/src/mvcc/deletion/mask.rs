@@ -398,6 +398,7 @@ impl Snapshot for Mask<Arc<dyn Snapshot>> {
     forward! { 0:
         fn applied(&self) -> Applied;
         fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool;
+        fn note_damage(&self, what: &str);
     }
 }
 

@@ -54,7 +54,7 @@ impl View {
         let bounds = (Bound::Included(&start[..]), Bound::Unbounded);
         let mut bytes = 0;
         let mut scanned = 0;
-        scan(
+        let ended = scan(
             read,
             UNDO_LOG,
             bounds,
@@ -112,7 +112,7 @@ impl View {
                 bytes += event.encoded_len();
                 Ok(ControlFlow::Continue(()))
             },
-        )?;
-        Ok(end)
+        );
+        self.noted(ended.map(|()| end))
     }
 }
