@@ -2,6 +2,7 @@
 //! every answer can be checked.
 
 use crate::random::{Random, hash};
+use crate::workload::corpus::WriteCounts;
 use crate::workload::value::ValueSize;
 
 /// Bytes of a key.
@@ -61,6 +62,8 @@ pub(super) fn shuffle(order: &mut [u32], seed: u64) {
 pub struct Values {
     pool: Vec<u8>,
     sizes: ValueSize,
+    /// The updates of each key so far, if the values are real.
+    updates: Option<WriteCounts>,
 }
 
 impl Values {
@@ -93,7 +96,11 @@ impl Values {
                 pool.extend_from_slice(&bits.to_le_bytes());
             }
         }
-        Self { pool, sizes }
+        Self {
+            pool,
+            sizes,
+            updates: sizes.corpus.map(|_| WriteCounts::default()),
+        }
     }
 
     /// Returns the bytes of the longest value.
@@ -116,9 +123,23 @@ impl Values {
 
     /// Appends the value of key `number` after update `round`. Round 0 is the initial load.
     pub fn push(&self, number: u32, round: u32, out: &mut Vec<u8>) {
+        self.push_version(number, round, round, out);
+    }
+
+    /// Appends a value of key `number` for a `round` that updates only some keys. A real value is
+    /// the next version of the key's object.
+    pub(super) fn push_next(&self, number: u32, round: u32, out: &mut Vec<u8>) {
+        let version = self.updates.as_ref().map_or(0, |it| it.next(number) + 1);
+        self.push_version(number, round, version, out);
+    }
+
+    fn push_version(&self, number: u32, round: u32, version: u32, out: &mut Vec<u8>) {
         out.extend_from_slice(&Self::head(number, round));
         match self.sizes.corpus {
-            Some(corpus) => corpus.version(number, round).push_to(out),
+            Some(corpus) => {
+                out.extend_from_slice(&version.to_le_bytes());
+                corpus.version(number, version).push_to(out);
+            }
             None => out.extend_from_slice(self.rest(number, round)),
         }
     }
@@ -133,7 +154,9 @@ impl Values {
     /// Returns whether `value` is the value of key `number` after update `round`.
     pub fn is(&self, number: u32, round: u32, value: &[u8]) -> bool {
         let is_rest = |rest: &[u8]| match self.sizes.corpus {
-            Some(corpus) => corpus.version(number, round).is(rest),
+            Some(corpus) => rest.split_first_chunk().is_some_and(|(version, object)| {
+                (corpus.version(number, u32::from_le_bytes(*version))).is(object)
+            }),
             None => rest == self.rest(number, round),
         };
         value
@@ -175,6 +198,19 @@ mod tests {
         }
         assert!(seen.into_iter().all(|seen| seen));
         assert_eq!(sorted(0).count(), 0);
+    }
+
+    #[test]
+    fn a_key_gets_the_successive_versions_of_its_object_whichever_rounds_update_it() {
+        let values = Values::of_sizes("objects".parse().unwrap(), false);
+        for (version, round) in [(1, 40), (2, 41), (3, 900)] {
+            let mut updated = Vec::new();
+            values.push_next(7, round, &mut updated);
+            assert!(values.is(7, round, &updated) && !values.is(7, version, &updated));
+            let mut expected = Vec::new();
+            values.push(7, version, &mut expected);
+            assert!(updated[MIN_VALUE_SIZE..] == expected[MIN_VALUE_SIZE..]);
+        }
     }
 
     #[test]

@@ -28,6 +28,22 @@ const COUNTED_KEYS: usize = 1 << 20;
 /// The versions of each key, oldest first.
 type History = BTreeMap<Vec<u8>, Vec<Vec<u8>>>;
 
+/// Counts the writes to each key.
+pub(crate) struct WriteCounts(Vec<AtomicU32>);
+
+impl Default for WriteCounts {
+    fn default() -> Self {
+        Self(Vec::from_iter((0..COUNTED_KEYS).map(|_| AtomicU32::new(0))))
+    }
+}
+
+impl WriteCounts {
+    /// Returns the number of the next write to `key`, counted from 0.
+    pub(crate) fn next(&self, key: u32) -> u32 {
+        self.0[key as usize % COUNTED_KEYS].fetch_add(1, Ordering::Relaxed)
+    }
+}
+
 /// A source of realistic values: the successive versions of a set of objects.
 pub(crate) struct Corpus {
     /// The command-line argument that named the corpus.
@@ -39,7 +55,7 @@ pub(crate) struct Corpus {
     /// The distance on `tape` between the starting positions of consecutive keys. It gives each
     /// copy of the tape about as many keys as there are objects.
     stride: u64,
-    writes: Vec<AtomicU32>,
+    writes: WriteCounts,
 }
 
 impl std::fmt::Debug for Corpus {
@@ -122,7 +138,7 @@ impl Corpus {
             stride: tape.len().div_ceil(history.len()) as u64,
             history,
             tape,
-            writes: Vec::from_iter((0..COUNTED_KEYS).map(|_| AtomicU32::new(0))),
+            writes: WriteCounts::default(),
         })
     }
 
@@ -136,7 +152,7 @@ impl Corpus {
 
     /// Returns the number of the next write to `key`, counted from 0.
     pub(crate) fn next_write(&self, key: u32) -> u32 {
-        self.writes[key as usize % COUNTED_KEYS].fetch_add(1, Ordering::Relaxed)
+        self.writes.next(key)
     }
 
     /// Returns the value for write number `write` to `key`.

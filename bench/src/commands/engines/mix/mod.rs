@@ -256,7 +256,7 @@ impl<'v> Client<'v> {
             self.versions.space.push(key, buffer);
             let middle = buffer.len();
             if !is_deletion {
-                self.values.push(key, ticket.version(), buffer);
+                self.values.push_next(key, ticket.version(), buffer);
             }
             bounds.push([start, middle, buffer.len()]);
         }
