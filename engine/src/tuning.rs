@@ -284,35 +284,21 @@ pub(crate) const MIN_DELTA_BYTES: usize = 192;
 pub(crate) const MAX_BASE_BYTES: usize = 2 << 20;
 
 /// A value becomes a new delta base if every candidate delta is longer than this percentage of the
-/// value, plus one of the `*_SLACK_BYTES` constants. A lower percentage makes more bases, which
-/// cost time and cache. A higher one makes each later version longer.
-pub(crate) const DELTA_PERCENT: usize = 12;
+/// value, plus [`DELTA_SLACK_BYTES`]. A lower percentage makes more bases, which cost time and cache.
+/// A higher one makes each later version longer.
+pub(crate) const DELTA_PERCENT: usize = 16;
 
-/// Approximate overhead in bytes of a new delta base, besides its content.
-pub(crate) const UPDATE_SLACK_BYTES: usize = 64;
+/// Further bytes that a delta may have. A base costs some bytes besides its content, and pays off
+/// only if its value is updated. Many short values never are, such as Kubernetes events.
+pub(crate) const DELTA_SLACK_BYTES: usize = 192;
 
-/// Extra delta bytes that are tolerated for the first version of a key. A base of its own pays off
-/// only if the value is updated, and many never are, such as Kubernetes events.
-pub(crate) const FIRST_VERSION_SLACK_BYTES: usize = 224;
+/// Minimum length of a value that its proposer compresses with zstd, if it has no short delta.
+/// Shorter values mostly resemble a base, so the stores would not use their frames.
+pub(crate) const MIN_PROPOSED_FRAME_BYTES: usize = 16 << 10;
 
 /// Number of similar delta bases that are tried for a value, after the base of the key's previous
 /// value.
 pub(crate) const SIMILAR_BASES: usize = 2;
-
-/// Maximum number of commands whose delta bases are searched in parallel as one group.
-/// `MAX_PLANNED_BYTES` is the approximate limit on their bytes. Values in a group cannot use each
-/// other as bases during the search, and the search is wasted for commands that the batch does not
-/// reach.
-pub(crate) const MAX_PLANNED_COMMANDS: usize = 64;
-pub(crate) const MAX_PLANNED_BYTES: usize = 1 << 20;
-
-/// Minimum bytes of values for a parallel search for delta bases. Below it, the writer searches
-/// alone, because waking other threads would cost too much.
-pub(crate) const MIN_PARALLEL_BYTES: usize = 32 << 10;
-
-/// Maximum number of threads that search delta bases. With more, the writer's own work would take
-/// nearly all the time.
-pub(crate) const MAX_ENCODER_THREADS: usize = 8;
 
 /// Compression counts as failed unless it shrinks its input to this percentage or less. A smaller
 /// saving is not worth the time.

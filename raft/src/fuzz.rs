@@ -2,13 +2,12 @@
 //! same after it was written and read again.
 
 use bytes::Bytes;
-use raft::eraftpb::Entry;
-use varve_engine::wal::{Group, Identity};
+use varve_engine::wal::Identity;
 use varve_types::{Access, AuthChange, Command, Permission, PutRequest, Reader, push_command};
 
 use crate::auth::Auth;
 use crate::log::entry;
-use crate::log::record::{self, EntryCompressor, KIND_COMPRESSED_ENTRY, LogRecord};
+use crate::log::record::{self, KIND_COMPRESSED_ENTRY, LogRecord};
 use crate::log::summary::{self, LogSummary};
 use crate::membership::Membership;
 use crate::membership::change::Tagged;
@@ -133,14 +132,10 @@ pub fn read_compressed_entry(data: &[u8]) -> bool {
 
 /// Returns a valid input of [`read_compressed_entry`].
 pub fn compressed_entry() -> Vec<u8> {
-    let entry = Entry {
-        data: "phase: Pending; ".repeat(100).into(),
-        ..Entry::default()
-    };
-    let mut group = Group::new();
-    let pushed = EntryCompressor::default().push(&mut group, &entry);
-    let record = pushed.ok().and(group.iter().next());
-    record.map_or(Vec::new(), |(_, _, payload)| payload.to_vec())
+    let data = "phase: Pending; ".repeat(100);
+    let length = (data.len() as u32).to_le_bytes();
+    let block = lz4_flex::block::compress(data.as_bytes());
+    [&[0; record::ENTRY_HEADER_BYTES][..], &length, &block].concat()
 }
 
 fn members() -> Vec<u8> {

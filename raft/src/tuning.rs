@@ -250,7 +250,11 @@ pub(crate) const MAX_OWN_BATCHES: usize = 2;
 /// Maximum log entries with proposals of this member's clients that are passed to Raft in one batch.
 pub(crate) const MAX_OWN_BATCH_ENTRIES: usize = 4;
 
-/// Maximum bytes of commands in an entry with several proposals.
+/// Minimum number of voters for compressed proposals. A member cannot apply a delta if its copy of
+/// the former value is damaged, and with fewer voters it could not heal.
+pub(crate) const MIN_COMPRESSING_VOTERS: usize = 3;
+
+/// Maximum bytes of commands in an entry with several proposals, before compression.
 pub(crate) const ENTRY_TARGET_BYTES: usize = 1 << 20;
 
 /// Maximum bytes of keys and values in the replies to an entry with several proposals. The applier holds
@@ -302,7 +306,7 @@ pub(crate) const MAX_UNREAD_FETCHES: usize = 16;
 // Apply
 
 /// Bytes of committed entries that may wait in memory for the applier. It reads further ones from
-/// the log.
+/// the log. It also ends a batch once decompression has added this many bytes.
 pub(crate) const MAX_APPLY_BYTES: usize = 64 << 20;
 
 /// Maximum entries in one batch of the applier. With the limit, readers see progress while a member
@@ -316,6 +320,10 @@ pub(crate) const APPLY_BATCH_REPLY_BYTES: usize = varve_types::MAX_REPLY_BYTES /
 /// Number of commands at which the applier ends a batch if clients of this member wait for it. They then get
 /// their replies, and can send new requests, while the next batch is applied.
 pub(crate) const AWAITED_BATCH_COMMANDS: u64 = 64;
+
+/// Number of waiting commands above which the applier saves time rather than space. At the rates of
+/// real clusters, a batch has one or a few.
+pub(crate) const BUSY_APPLIER_COMMANDS: usize = 16;
 
 /// Minimum time between two warnings about batches that were slow to apply.
 pub(crate) const SLOW_APPLY_LOG_INTERVAL: Duration = Duration::from_secs(1);

@@ -409,11 +409,14 @@ pub(crate) const PEER_ARRIVAL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Compression on one peer connection may use at most one part in this many of the Raft thread's
 /// time, because that thread limits the write throughput.
-pub(crate) const LINK_PACKING_DIVISOR: u32 = 10;
+pub(crate) const LINK_PACKING_DIVISOR: u32 = 20;
 
 /// Burst allowance of compression on a peer connection: it may spend its CPU share of this period
 /// in advance.
-pub(crate) const LINK_PACKING_BURST: Duration = Duration::from_secs(2);
+pub(crate) const LINK_PACKING_BURST: Duration = Duration::from_secs(1);
+
+/// Time for which a peer connection sends its frames uncompressed once it has used up its share.
+pub(crate) const LINK_PACKING_PAUSE: Duration = Duration::from_secs(10);
 
 /// Timeout for TCP acknowledgements of sent bytes, after which a peer's host counts as dead.
 pub(crate) const PEER_ACK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -31,6 +31,8 @@ const KEYS: u64 = 48;
 /// Number of newest revisions that a client's compaction request keeps, so that lagging watchers lose no
 /// events.
 const KEPT_REVISIONS: i64 = 2_000;
+/// The length from which an update is logged as a delta.
+const LONG_VALUE_BYTES: usize = 1024;
 
 /// The running clients.
 pub(crate) struct Clients {
@@ -101,10 +103,12 @@ impl ClientTask {
     /// determines the written value.
     fn choose(&mut self) -> impl FnOnce(u64) -> Action + use<> {
         let key = self.key();
-        // Make some values long, to exercise delta encoding and the compression of the write-ahead
-        // log.
+        // Some values are long, and an update of such a value is long too. So the store and the log
+        // get deltas.
+        let is_long = (self.seen.get(&key)).is_some_and(|it| it.value.len() > LONG_VALUE_BYTES);
+        let least = LONG_VALUE_BYTES * usize::from(is_long && self.rng.chance(70));
         let most = if self.rng.chance(10) { 2000 } else { 100 };
-        let padding = self.rng.below(most) as usize;
+        let padding = least + self.rng.below(most) as usize;
         let value = move |number: u64| {
             let mut value = number.to_be_bytes().to_vec();
             value.resize(8 + padding, b'.');

@@ -33,7 +33,7 @@ const MECHANISMS: &[(&str, &[Fault], CountSource)] = &[
     ("snapshot installed", &[ReplaceMember], Log("replaced store ")),
     ("value updated in place", &[], Metric("varve_store_updates_in_place_total")),
     ("value stored as a delta", &[], Metric("varve_store_deltas_total")),
-    ("log entry compressed", &[], Metric("varve_wal_saved_bytes_total")),
+    ("update logged as a delta", &[], Metric("varve_wal_saved_bytes_total")),
     ("link compressed", &[], Metric("varve_peer_saved_bytes_total")),
     ("stuck disk noticed", &[DiskHangs], Metric("varve_disk_stalls_total")),
     ("states compared", &[], Metric("varve_state_checks_total")),

@@ -1,12 +1,10 @@
-//! Look-ahead: loads the pages for the next commands, and tells the engine in advance which values
-//! they will put.
+//! Look-ahead: loads the pages for the next commands.
 
 use std::ops::Range;
 
-use varve_types::{Command, RequestOp, opcode};
+use varve_types::{Command, opcode};
 
-use super::{Batch, Entry, TreeId};
-use crate::tuning::{MAX_PLANNED_BYTES, MAX_PLANNED_COMMANDS, MIN_DELTA_BYTES};
+use super::{Batch, TreeId};
 
 /// Number of commands whose keys are prefetched into the CPU cache at a time. It is about the number
 /// of cache misses that a core can have outstanding.
@@ -25,14 +23,9 @@ pub struct Lookahead<'a, I> {
     keys: Vec<&'a [u8]>,
     /// The position of the next command to apply within the read-ahead window.
     next: usize,
-    /// The first key of each delete command in the read-ahead window. Their values are read ahead too,
-    /// because a deletion always needs the whole value.
-    deleted: Vec<&'a [u8]>,
-    /// Opcode and body of each command in the read-ahead window.
-    window: Vec<(u8, &'a [u8])>,
-    /// The position in the window up to which puts were announced to the engine with
-    /// `Batch::expect_puts`.
-    announced: usize,
+    /// The first key of each command in the read-ahead window that always needs the whole value: a
+    /// deletion, or a compressed transaction.
+    whole: Vec<&'a [u8]>,
 }
 
 impl<'a, I: Iterator<Item = (u8, &'a [u8])>> Lookahead<'a, I> {
@@ -42,9 +35,7 @@ impl<'a, I: Iterator<Item = (u8, &'a [u8])>> Lookahead<'a, I> {
             commands,
             keys: Vec::new(),
             next: 0,
-            deleted: Vec::new(),
-            window: Vec::new(),
-            announced: 0,
+            whole: Vec::new(),
         }
     }
 
@@ -54,39 +45,12 @@ impl<'a, I: Iterator<Item = (u8, &'a [u8])>> Lookahead<'a, I> {
         let next = self.advance();
         if next.start == 0 && !next.is_empty() {
             batch.read_ahead(tree, &self.keys, whole);
-            if !whole && !self.deleted.is_empty() {
-                batch.read_ahead(tree, &self.deleted, true);
+            if !whole && !self.whole.is_empty() {
+                batch.read_ahead(tree, &self.whole, true);
             }
         }
         if !next.is_empty() {
-            batch.prefetch(tree, &self.keys[next.clone()]);
-        }
-        if next.start == self.announced {
-            self.announce(batch, tree);
-        }
-    }
-
-    /// Announces the puts of the next commands to the engine, so that it can compress them in
-    /// parallel. Announces nothing for a single command.
-    fn announce(&mut self, batch: &mut dyn Batch, tree: TreeId) {
-        let rest = &self.window[self.announced..];
-        let mut bytes = 0;
-        let count = rest
-            .iter()
-            .take(MAX_PLANNED_COMMANDS)
-            .take_while(|(_, body)| {
-                let has_room = bytes < MAX_PLANNED_BYTES;
-                bytes += body.len();
-                has_room
-            });
-        let commands = &rest[..count.count()];
-        self.announced += commands.len();
-        if commands.len() > 1 {
-            let long = commands
-                .iter()
-                .filter(|(_, body)| body.len() >= MIN_DELTA_BYTES);
-            let mut puts = long.flat_map(|(opcode, body)| likely_puts(*opcode, body));
-            batch.expect_puts(tree, &mut puts);
+            batch.prefetch(tree, &self.keys[next]);
         }
     }
 
@@ -94,19 +58,16 @@ impl<'a, I: Iterator<Item = (u8, &'a [u8])>> Lookahead<'a, I> {
     /// The range starts at 0 if `keys` was refilled.
     fn advance(&mut self) -> Range<usize> {
         if self.next == self.keys.len() {
-            self.window.clear();
-            self.window.extend(self.commands.by_ref().take(FAR));
             self.keys.clear();
-            self.deleted.clear();
-            for &(opcode, body) in &self.window {
+            self.whole.clear();
+            for (opcode, body) in self.commands.by_ref().take(FAR) {
                 let key = Command::first_key(opcode, body).unwrap_or_default();
                 self.keys.push(key);
-                if opcode == opcode::DELETE_RANGE {
-                    self.deleted.push(key);
+                if matches!(opcode, opcode::DELETE_RANGE | opcode::COMPRESSED_TXN) {
+                    self.whole.push(key);
                 }
             }
             self.next = 0;
-            self.announced = 0;
         }
         let next = self.next;
         let end = self.keys.len();
@@ -115,21 +76,6 @@ impl<'a, I: Iterator<Item = (u8, &'a [u8])>> Lookahead<'a, I> {
             return next..end.min(next + NEAR);
         }
         next..next
-    }
-}
-
-/// Returns the keys and values that a command puts if its compares succeed.
-fn likely_puts(opcode: u8, body: &[u8]) -> Vec<Entry<'_>> {
-    match Command::decode_body(opcode, body) {
-        Ok(Command::Put(put)) => vec![(put.key, put.value)],
-        Ok(Command::Txn(txn)) => {
-            let puts = txn.success.iter().filter_map(|op| match op {
-                RequestOp::Put(put) => Some((put.key, put.value)),
-                _ => None,
-            });
-            puts.collect()
-        }
-        _ => Vec::new(),
     }
 }
 

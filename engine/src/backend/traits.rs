@@ -7,8 +7,8 @@ use std::sync::Arc;
 use super::error::Result;
 use super::scrub::{Damage, ScrubStep};
 use super::types::{
-    ALL_KEYS, Applied, Bounds, CheckReport, Direction, Entry, Keep, MAX_TREES, Original, Peek,
-    PeekVisitor, Stats, Sums, TreeId, VacuumExtent, ValueStats, Visitor,
+    ALL_KEYS, Applied, Bounds, CheckReport, Direction, Encoding, Entry, Keep, MAX_TREES, Original,
+    Peek, PeekVisitor, Stats, Sums, TreeId, VacuumExtent, ValueStats, Visitor,
 };
 use super::upkeep::CheckpointReason;
 
@@ -359,6 +359,23 @@ pub trait Batch: Read {
         self.put_near(tree, key, value)
     }
 
+    /// Like [`Batch::put`], or with `keep` like [`Batch::put_and_keep`], if the engine can make use of
+    /// `encoding`. `value` may lack the bytes that are encoded. Returns false, and changes nothing, if
+    /// the engine cannot. Only the layer of compression implements this.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Batch::put`].
+    fn put_encoded(
+        &mut self,
+        _tree: TreeId,
+        _key: &[u8],
+        _value: &[u8],
+        _keep: Option<Keep<'_>>,
+        _encoding: Encoding<'_>,
+    ) -> Result<bool> {
+        Ok(false)
+    }
+
     /// Whether [`Batch::put_and_keep`] is faster than two puts, for an old value of `length` bytes that
     /// the caller has read already.
     fn keeps_without_copy(&self, _length: usize) -> bool {
@@ -388,9 +405,12 @@ pub trait Batch: Read {
     /// are stored on pages of their own. Works best with some hundred keys at a time.
     fn read_ahead(&mut self, _tree: TreeId, _keys: &[&[u8]], _whole: bool) {}
 
-    /// Announces the keys and values of the next puts, in their order, so that an engine can
-    /// compress them in parallel. An announced put may never happen, and its actual value may have
-    /// a prefix before the announced bytes.
+    /// Tells the engine that many writes wait for this batch, so that it should save time rather than
+    /// space.
+    fn prefer_speed(&mut self) {}
+
+    /// Announces the keys and values of the next puts, in their order.
+    #[deprecated(note = "no node or embedded store calls it")]
     fn expect_puts(&mut self, _tree: TreeId, _puts: &mut dyn Iterator<Item = Entry<'_>>) {}
 
     /// Does one step of a vacuum, a few MiB. Returns whether there is more to do. Changes

@@ -197,6 +197,21 @@ pub struct Keep<'k> {
     pub head: &'k [u8],
 }
 
+/// A compressed form of a value that its writer already has: see
+/// [`Batch::put_encoded`](super::Batch::put_encoded). Only the layer of
+/// [compression](super::compressed) can read it.
+#[derive(Debug, Clone, Copy)]
+pub struct Encoding<'e> {
+    /// The number of bytes of the value that precede those that it encodes.
+    pub(crate) start: usize,
+    /// The number of bytes that it encodes.
+    pub(crate) length: usize,
+    /// For a delta, the number of bytes at the end of the replaced value that are its base.
+    pub(crate) former_length: Option<usize>,
+    /// The delta, or else a zstd frame.
+    pub(crate) bytes: &'e [u8],
+}
+
 /// The entry whose value [`Batch::put_copy`](super::Batch::put_copy) copies.
 #[derive(Debug, Clone, Copy)]
 pub struct Original<'k> {
@@ -253,9 +268,15 @@ pub struct ValueStats {
     pub stores_deltas: bool,
     /// Number of values since the store was opened that were stored as deltas.
     pub deltas: u64,
-    /// Number of deltas whose base was searched for before the put, as
-    /// [`Batch::expect_puts`](super::Batch::expect_puts) allows.
+    /// Always 0.
+    #[deprecated(note = "no base is searched before its put")]
     pub planned_deltas: u64,
+    /// Number of deltas that were composed from an [`Encoding`], without a search.
+    pub composed_deltas: u64,
+    /// Number of bases that took their frame from an [`Encoding`].
+    pub adopted_frames: u64,
+    /// Number of plain values that became the base of their successor, without a copy.
+    pub promoted_values: u64,
     /// Number of values that [`Batch::put_copy`](super::Batch::put_copy) copied in their compressed
     /// form, without compressing them again.
     pub copied_forms: u64,

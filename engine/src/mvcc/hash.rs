@@ -24,11 +24,11 @@ const SHORT_KEY_BYTES: usize = 256 - FIELDS_BYTES;
 /// not read the old value. It must be below every engine's threshold for key-value separation ([`Peek`]).
 ///
 /// [`Peek`]: crate::backend::Peek
-const LONG_BYTES: usize = 1024;
+pub(super) const LONG_BYTES: usize = 1024;
 
 /// Whether the record of a live key stores its hash.
-pub(super) fn stores_hash(key: &[u8], value: &[u8]) -> bool {
-    key.len() + value.len() >= LONG_BYTES
+pub(super) fn stores_hash(key: &[u8], value_length: usize) -> bool {
+    key.len() + value_length >= LONG_BYTES
 }
 
 /// Returns the hash of a record. Reads the value only if the record does not store its
@@ -42,6 +42,15 @@ pub(super) fn record_hash(key: &[u8], record: &VersionRecord<'_>) -> u128 {
     if !record.live {
         return 0;
     }
+    live_hash(key, record, value_hash(record.value))
+}
+
+pub(super) fn value_hash(value: &[u8]) -> u128 {
+    xxh3_128(value)
+}
+
+/// Returns the hash of a live record whose value has the hash `value_hash`.
+pub(super) fn live_hash(key: &[u8], record: &VersionRecord<'_>, value_hash: u128) -> u128 {
     let mut buffer = [0; FIELDS_BYTES + SHORT_KEY_BYTES];
     let mut at = 0;
     let mut put = |bytes: &[u8]| {
@@ -53,7 +62,7 @@ pub(super) fn record_hash(key: &[u8], record: &VersionRecord<'_>) -> u128 {
     put(&record.create.to_le_bytes());
     put(&record.version.to_le_bytes());
     put(&record.lease.to_le_bytes());
-    put(&xxh3_128(record.value).to_le_bytes());
+    put(&value_hash.to_le_bytes());
     if key.len() <= SHORT_KEY_BYTES {
         put(key);
         return xxh3_128(&buffer[..FIELDS_BYTES + key.len()]);

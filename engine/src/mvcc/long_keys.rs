@@ -25,9 +25,9 @@ use std::sync::Arc;
 use varve_types::MAX_STORED_KEY_BYTES;
 
 use crate::backend::{
-    Applied, Backend, BackendError, Batch, Bounds, Direction, Entry, Keep, MAX_TREES, Original,
-    Peek, PeekVisitor, Read, Result, Snapshot, Sums, TreeId, Visitor, break_if, first_key,
-    is_empty, put_with_copy,
+    Applied, Backend, BackendError, Batch, Bounds, Direction, Encoding, Entry, Keep, MAX_TREES,
+    Original, Peek, PeekVisitor, Read, Result, Snapshot, Sums, TreeId, Visitor, break_if,
+    first_key, is_empty, put_with_copy,
 };
 use crate::forward::forward;
 
@@ -448,13 +448,27 @@ impl Batch for LongKeys<Box<dyn Batch + '_>> {
         self.stored.put_copy(tree, key, value, original)
     }
 
+    fn put_encoded(
+        &mut self,
+        tree: TreeId,
+        key: &[u8],
+        value: &[u8],
+        keep: Option<Keep<'_>>,
+        encoding: Encoding<'_>,
+    ) -> Result<bool> {
+        if is_long(key) || keep.is_some_and(|keep| is_long(keep.key)) {
+            return Ok(false);
+        }
+        self.stored.put_encoded(tree, key, value, keep, encoding)
+    }
+
     forward! { stored:
         fn keeps_without_copy(&self, length: usize) -> bool;
         fn reserve(&mut self, bytes: usize) -> Result<()>;
         fn use_reserve(&mut self);
+        fn prefer_speed(&mut self);
         fn prefetch(&self, tree: TreeId, keys: &[&[u8]]);
         fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool);
-        fn expect_puts(&mut self, tree: TreeId, puts: &mut dyn Iterator<Item = Entry<'_>>);
         fn vacuum_step(&mut self) -> Result<bool>;
     }
 }

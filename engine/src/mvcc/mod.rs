@@ -92,6 +92,7 @@ pub use snapshot::{
 };
 pub use space::{SpaceLine, SpaceQuery};
 pub use store::{CommandResponse, Published, Reader, Reply, Store, WriteTxn};
+pub use txn::CompressedValues;
 pub use upgrade::is_outdated;
 pub use usage::{always_grows, may_grow};
 pub use validate::{MAX_KEY_BYTES, least_version, validate, validate_range, validate_read_txn};

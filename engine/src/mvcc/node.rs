@@ -27,6 +27,7 @@ impl BatchWriter<'_> {
         let special = Special {
             action: node.action,
             life: node.is_new.then_some((revision, 1)),
+            compressed: None,
         };
         self.put_version(&put, special, budget)
     }

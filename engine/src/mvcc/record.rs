@@ -147,6 +147,10 @@ impl<'a> VersionRecord<'a> {
         })
     }
 
+    pub(super) fn with_value(self, value: &'a [u8]) -> Self {
+        Self { value, ..self }
+    }
+
     /// Decodes the anchors (skip pointers to old versions). Returns `None` if they are invalid.
     pub(super) fn anchors(&self) -> Option<Anchors> {
         let mut anchors = Anchors::default();

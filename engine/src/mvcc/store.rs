@@ -20,6 +20,7 @@ use super::options::{BatchOptions, CommandLimits, CompactBudget};
 use super::reply::{self, PreviousValues, ReplyBudget};
 use super::state::MvccState;
 use super::times::{TimeMark, date};
+use super::txn::CompressedValues;
 use super::validate::check_shape;
 use super::view::View;
 use super::write::{BatchWriter, OperationCounts, Scratch};
@@ -393,6 +394,11 @@ impl WriteTxn<'_> {
         self.writer.batch.stored_mut().use_reserve();
     }
 
+    /// Lets the rest of the batch save time rather than space, because many writes wait.
+    pub fn prefer_speed(&mut self) {
+        self.writer.batch.stored_mut().prefer_speed();
+    }
+
     /// Applies further commands by the rules of `version` instead of the newest ones.
     pub fn follow(&mut self, version: ClusterVersion) {
         self.writer.as_etcd = version > ClusterVersion::SECOND;
@@ -462,10 +468,7 @@ impl WriteTxn<'_> {
     /// # Errors
     /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn apply(&mut self, command: &Command<'_>) -> Result<Reply> {
-        self.apply_within(
-            command,
-            ReplyBudget::new(&self.writer.state, true, self.max_reply_bytes),
-        )
+        self.apply_with(command, &CompressedValues::default(), true)
     }
 
     /// Applies a command and returns a response without keys, for members that have no client
@@ -474,14 +477,27 @@ impl WriteTxn<'_> {
     /// # Errors
     /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn apply_silent(&mut self, command: &Command<'_>) -> Result<Reply> {
-        self.apply_within(command, ReplyBudget::new(&self.writer.state, false, 0))
+        self.apply_with(command, &CompressedValues::default(), false)
     }
 
-    fn apply_within(&mut self, command: &Command<'_>, mut budget: ReplyBudget) -> Result<Reply> {
+    /// Applies a command like [`WriteTxn::apply`] if `wants_keys`, and otherwise like
+    /// [`WriteTxn::apply_silent`]. `values` must be empty, or have been
+    /// [split](CompressedValues::split) from the command.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
+    pub fn apply_with(
+        &mut self,
+        command: &Command<'_>,
+        values: &CompressedValues<'_>,
+        wants_keys: bool,
+    ) -> Result<Reply> {
+        let max_bytes = if wants_keys { self.max_reply_bytes } else { 0 };
+        let mut budget = ReplyBudget::new(&self.writer.state, wants_keys, max_bytes);
         let steps_before = self.writer.counts.steps();
         let outcome = check_shape(command, self.writer.version)
             .map_err(MvccError::from)
-            .and_then(|()| self.perform(command, &mut budget));
+            .and_then(|()| self.perform(command, values, &mut budget));
         self.reply_bytes += budget.used;
         let counts = &mut self.writer.counts;
         counts.transactions += u64::from(counts.steps() > steps_before + 1);
@@ -500,6 +516,7 @@ impl WriteTxn<'_> {
     fn perform(
         &mut self,
         command: &Command<'_>,
+        values: &CompressedValues<'_>,
         budget: &mut ReplyBudget,
     ) -> Result<CommandResponse> {
         let writer = &mut self.writer;
@@ -507,7 +524,7 @@ impl WriteTxn<'_> {
             Command::Put(put) => {
                 writer.check_space(writer.growth(put)?)?;
                 txn::check_put(&*writer.batch, writer.state.revision, put)?;
-                let prev_kv: Option<KeyValue> = writer.put(put, budget)?;
+                let prev_kv: Option<KeyValue> = writer.put(put, None, budget)?;
                 CommandResponse::Put(PutResponse { prev_kv })
             }
             Command::DeleteRange(delete) => {
@@ -520,7 +537,7 @@ impl WriteTxn<'_> {
             }
             Command::Txn(request) => {
                 writer.survey.note(request);
-                CommandResponse::Txn(txn::apply(writer, request, budget)?)
+                CommandResponse::Txn(txn::apply(writer, request, values, budget)?)
             }
             Command::Compaction(request) => {
                 compaction::compact(&*writer.batch, &mut writer.state, request.revision)?;

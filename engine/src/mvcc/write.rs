@@ -13,16 +13,17 @@ use super::entries::{decode, has_metadata, whole_unless};
 use super::error::{MvccError, Result};
 use super::events::EventCollector;
 use super::events::event_of;
-use super::hash::{known_hash, record_hash, stores_hash};
+use super::hash::{known_hash, live_hash, stores_hash, value_hash};
 use super::keys::Revision;
 use super::lease::LeaseChange;
 use super::options::CompactBudget;
 use super::record::{ChangeKind, LiveFields, LogEntry, NewVersion, VersionRecord};
 use super::reply::ReplyBudget;
 use super::state::MvccState;
+use super::txn::CompressedValue;
 use super::usage::{Usage, growth_of_put};
 use super::{DEAD, LATEST, UNDO_LOG};
-use crate::backend::{Batch, Keep, PackedEntries, Peek};
+use crate::backend::{Batch, Encoding, Keep, PackedEntries, Peek};
 
 /// Buffers that are reused for every write.
 #[derive(Default)]
@@ -53,7 +54,9 @@ enum OldPlace {
 }
 
 /// The effects of a put whose records are encoded, but not written yet.
-struct PreparedVersion {
+struct PreparedVersion<'k> {
+    /// The value as it came compressed, and its description for the engine.
+    compressed: Option<(CompressedValue<'k>, Encoding<'k>)>,
     old_place: OldPlace,
     /// The state hash after the put.
     hash: u128,
@@ -121,6 +124,26 @@ fn encode_version(
     encoded.ok_or_else(|| MvccError::damaged(LATEST, key, "invalid anchors"))
 }
 
+/// Offers the engine a `record` whose value came compressed. If the engine needs the value of a delta,
+/// appends it to `record`. Returns whether the engine has stored the record.
+fn put_compressed(
+    batch: &mut dyn Batch,
+    key: &[u8],
+    record: &mut Vec<u8>,
+    keep: Option<Keep<'_>>,
+    value: CompressedValue<'_>,
+    encoding: Encoding<'_>,
+) -> Result<bool> {
+    let is_stored = batch.put_encoded(LATEST, key, record, keep, encoding)?;
+    if is_stored || record.len() == encoding.start + encoding.length {
+        return Ok(is_stored);
+    }
+    let former = batch.get(LATEST, key)?.unwrap_or_default();
+    value.append(key, &decode(LATEST, key, &former)?, record)?;
+    drop(former);
+    Ok(batch.put_encoded(LATEST, key, record, keep, encoding)?)
+}
+
 /// Returns the fields that `put` gives to its key. `current` is the live record of the key.
 fn new_fields<'a>(
     put: &PutRequest<'a>,
@@ -144,11 +167,13 @@ fn new_fields<'a>(
 
 /// Overrides for the fields of a new version that its put request does not determine.
 #[derive(Default)]
-pub(super) struct Special {
+pub(super) struct Special<'k> {
     /// The action that etcd's v2 API reports for this change.
     pub(super) action: Action,
     /// The create revision and version to give the key, instead of the computed ones.
     pub(super) life: Option<(i64, i64)>,
+    /// The value, if it came compressed. For a delta, the put's own value is empty.
+    pub(super) compressed: Option<CompressedValue<'k>>,
 }
 
 /// The writing side of an open batch.
@@ -192,6 +217,12 @@ pub struct OperationCounts {
     pub compares: u64,
     /// Commands that had several puts, deletions or reads.
     pub transactions: u64,
+    /// Puts whose value came as a delta.
+    pub deltas: u64,
+    /// Puts whose value came as a zstd frame.
+    pub frames: u64,
+    /// Transactions with compressed values whose compares failed.
+    pub outdated_transactions: u64,
 }
 
 impl OperationCounts {
@@ -252,10 +283,15 @@ impl BatchWriter<'_> {
     pub(super) fn put(
         &mut self,
         put: &PutRequest<'_>,
+        compressed: Option<CompressedValue<'_>>,
         budget: &mut ReplyBudget,
     ) -> Result<Option<KeyValue>> {
         if put.node == NodePut::default() {
-            return self.put_version(put, Special::default(), budget);
+            let special = Special {
+                compressed,
+                ..Special::default()
+            };
+            return self.put_version(put, special, budget);
         }
         self.put_node(put, budget)
     }
@@ -264,7 +300,7 @@ impl BatchWriter<'_> {
     pub(super) fn put_version(
         &mut self,
         put: &PutRequest<'_>,
-        special: Special,
+        special: Special<'_>,
         budget: &mut ReplyBudget,
     ) -> Result<Option<KeyValue>> {
         if !self.batch.is_on && !self.survey.has_tallies() {
@@ -280,12 +316,12 @@ impl BatchWriter<'_> {
     fn write_version(
         &mut self,
         put: &PutRequest<'_>,
-        special: Special,
+        special: Special<'_>,
         budget: &mut ReplyBudget,
     ) -> Result<Option<KeyValue>> {
         let modified = self.next_revision();
         let prepared = self.prepare_version(put, special, modified, budget)?;
-        let logged = self.store_version(put.key, modified, prepared.old_place)?;
+        let logged = self.store_version(put.key, modified, &prepared)?;
         self.count_change(logged, prepared.hash, prepared.usage);
         self.counts.puts += 1;
         if prepared.old_lease != prepared.new_lease {
@@ -297,13 +333,13 @@ impl BatchWriter<'_> {
     /// Reads the old version, and encodes the new one and the undo entry into the scratch buffers. Passes the
     /// event to the watchers' collector. Changes no tree.
     #[inline]
-    fn prepare_version(
+    fn prepare_version<'k>(
         &mut self,
         put: &PutRequest<'_>,
-        special: Special,
+        special: Special<'k>,
         modified: Revision,
         budget: &mut ReplyBudget,
-    ) -> Result<PreparedVersion> {
+    ) -> Result<PreparedVersion<'k>> {
         let key = put.key;
         let is_watched = self.collector.as_ref().is_some_and(EventCollector::is_open);
         let needs_value = put.ignore_value || is_watched || put.prev_kv && budget.wanted;
@@ -313,13 +349,25 @@ impl BatchWriter<'_> {
 
         let mut live = new_fields(put, modified, current.as_ref());
         (live.create, live.version) = special.life.unwrap_or((live.create, live.version));
+        let old_value = old.as_ref().zip(current);
+        let old_value = old_value.map(|(old, current)| old.value_length(&current));
+        let (length, hash_of_value) = match special.compressed {
+            Some(value) => (value.length, value.hash),
+            None => (live.value.len(), value_hash(live.value)),
+        };
         let new = live.record(modified);
-        let new_hash = record_hash(key, &new);
-        live.hash = stores_hash(key, live.value).then_some(new_hash);
+        let new_hash = live_hash(key, &new, hash_of_value);
+        live.hash = stores_hash(key, length).then_some(new_hash);
         let Scratch { record, change, .. } = &mut *self.scratch;
         encode_version(key, modified, live, replaced.as_ref(), record)?;
+        let start = record.len() - live.value.len();
 
         if let Some(collector) = &mut self.collector {
+            let delta = special.compressed.filter(|it| is_watched && it.is_delta());
+            if let Some((delta, former)) = delta.zip(current) {
+                delta.append(key, &former, record)?;
+            }
+            let new = new.with_value(&record[start..]);
             let old = replaced.as_ref();
             let event = event_of(
                 ChangeKind::Put,
@@ -338,11 +386,9 @@ impl BatchWriter<'_> {
             .hash
             .wrapping_add(new_hash)
             .wrapping_sub(old_hash);
-        let old_value = old.as_ref().zip(current);
-        let old_value = old_value.map(|(old, current)| old.value_length(&current));
         let mut usage = self.state.usage;
-        usage.put(key.len(), live.value.len(), old_value);
-        self.put_bytes += (key.len() + live.value.len()) as u64;
+        usage.put(key.len(), length, old_value);
+        self.put_bytes += (key.len() + length) as u64;
 
         LogEntry::start(
             ChangeKind::Put,
@@ -353,6 +399,8 @@ impl BatchWriter<'_> {
             change,
         );
         Ok(PreparedVersion {
+            compressed: (special.compressed)
+                .map(|it| (it, it.encoding(start, old_value.unwrap_or(0)))),
             old_place: old
                 .as_ref()
                 .map_or(OldPlace::None, |old| old.add_to(change)),
@@ -366,20 +414,38 @@ impl BatchWriter<'_> {
 
     /// Writes the version and the undo entry that are in the scratch buffers. Returns the bytes that UNDO_LOG gains.
     #[inline]
-    fn store_version(&mut self, key: &[u8], modified: Revision, old: OldPlace) -> Result<usize> {
-        let Scratch { record, change, .. } = &*self.scratch;
+    fn store_version(
+        &mut self,
+        key: &[u8],
+        modified: Revision,
+        prepared: &PreparedVersion<'_>,
+    ) -> Result<usize> {
+        let Scratch { record, change, .. } = &mut *self.scratch;
         let log_key = modified.log_key();
         let logged = log_key.len() + change.len();
-        if let OldPlace::Separated { length } = old {
-            let keep = Keep {
-                tree: UNDO_LOG,
-                key: &log_key,
-                head: change,
-            };
-            self.batch.put_and_keep(LATEST, key, record, keep)?;
+        let old = prepared.old_place;
+        let kept = match old {
+            OldPlace::Separated { length } => Some(length),
+            _ => None,
+        };
+        let keep = kept.map(|_| Keep {
+            tree: UNDO_LOG,
+            key: &log_key,
+            head: change,
+        });
+        let batch = &mut *self.batch;
+        let is_stored = match prepared.compressed {
+            Some((value, encoding)) => put_compressed(batch, key, record, keep, value, encoding)?,
+            None => false,
+        };
+        match keep {
+            _ if is_stored => {}
+            Some(keep) => batch.put_and_keep(LATEST, key, record, keep)?,
+            None => batch.put(LATEST, key, record)?,
+        }
+        if let Some(length) = kept {
             return Ok(logged + length);
         }
-        self.batch.put(LATEST, key, record)?;
         if old == OldPlace::Tombstone {
             let is_gone = self.batch.delete(DEAD, key)?;
             debug_assert!(is_gone, "a key is in one of LATEST and DEAD");

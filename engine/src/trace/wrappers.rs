@@ -326,9 +326,9 @@ impl Batch for Recorded<Box<dyn Batch + '_>, BatchNotes<'_>> {
         fn keeps_without_copy(&self, length: usize) -> bool;
         fn reserve(&mut self, bytes: usize) -> Result<()>;
         fn use_reserve(&mut self);
+        fn prefer_speed(&mut self);
         fn prefetch(&self, tree: TreeId, keys: &[&[u8]]);
         fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool);
-        fn expect_puts(&mut self, tree: TreeId, puts: &mut dyn Iterator<Item = Entry<'_>>);
         fn vacuum_step(&mut self) -> Result<bool>;
     }
 }

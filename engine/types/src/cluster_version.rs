@@ -13,6 +13,7 @@ use std::fmt;
 /// | 4 | 0.2.0 | each entry has the leader's time; a transaction whose reply would be truncated is rejected; proposals are bound to a term; the leader announces its durable index; voters send health reports |
 /// | 5 | 0.3.0 | lease deadlines survive rolling restarts; a member sends keep-alives while it receives a long message, so silence means a dead connection; the key that signs tokens is random, and each member checks the revocation of all tokens in the log |
 /// | 6 | 0.4.0 | links between members and snapshot files are compressed |
+/// | 7 | 0.5.0 | the member that proposes a transaction compresses its values |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterVersion(pub u8);
 
@@ -43,8 +44,10 @@ impl ClusterVersion {
     pub const FIFTH: Self = Self(5);
     /// The first version with compressed links between members, and compressed snapshot files.
     pub const SIXTH: Self = Self(6);
+    /// The first version whose log has [compressed transactions](crate::opcode::COMPRESSED_TXN).
+    pub const SEVENTH: Self = Self(7);
     /// The highest cluster version that this release supports.
-    pub const NEWEST: Self = Self::SIXTH;
+    pub const NEWEST: Self = Self::SEVENTH;
 
     /// Returns the name of the role that keeps a cluster from rising above this version.
     pub fn hold_role(self) -> String {

@@ -30,6 +30,9 @@ pub mod opcode {
     /// password. Its body is the new random key. It occurs only in the Raft log, and only the replication
     /// layer reads it.
     pub const TOKEN_KEY: u8 = 11;
+    /// The opcode of a transaction with compressed values. Its body begins with the `u32` length of the
+    /// plain transaction. It occurs only in the Raft log, from cluster version 7 on.
+    pub const COMPRESSED_TXN: u8 = 12;
     pub const LEASE_GRANT: u8 = 48;
     pub const LEASE_REVOKE: u8 = 49;
     /// The opcode by which the leader revokes expired leases. It occurs only in the Raft log.
@@ -137,7 +140,18 @@ impl<'a> Command<'a> {
             opcode::TXN if reader.u32("compare count").ok()? > 0 => {
                 Some(Compare::decode(&mut reader).ok()?.key)
             }
+            opcode::COMPRESSED_TXN => Self::first_key(opcode::TXN, body.get(size_of::<u32>()..)?),
             _ => None,
+        }
+    }
+
+    /// Returns by how many bytes an encoded command is shorter than the plain one that it stands for.
+    pub fn saved_bytes(opcode: u8, body: &[u8]) -> usize {
+        match (opcode, body.first_chunk()) {
+            (opcode::COMPRESSED_TXN, Some(plain)) => {
+                (u32::from_le_bytes(*plain) as usize).saturating_sub(body.len())
+            }
+            _ => 0,
         }
     }
 }

@@ -19,8 +19,8 @@ use varve_engine::wal::{Committed, EarlyRelease, Group, Lsn};
 use super::io::{LogWrite, TurnOutput};
 use super::raft_node::RaftNode;
 use crate::error::RaftError;
-use crate::log::RaftLog;
-use crate::log::record::{self, EntryCompressor, Marker};
+use crate::log::record::{self, Marker};
+use crate::log::{RaftLog, entry};
 use crate::snapshot::incoming::LoadedStore;
 use crate::tuning::{GROUP_TARGET_BYTES, MAX_MESSAGES_PER_LOG_WRITE, SPARE_GROUPS};
 
@@ -78,8 +78,8 @@ pub(crate) struct LogWrites {
     bytes: usize,
     next_ticket: u64,
     spare: Vec<Group>,
-    /// `None` if entries are written uncompressed.
-    compressor: Option<EntryCompressor>,
+    /// The bytes by which compression has shortened the written entries.
+    pub(super) saved_bytes: u64,
     /// Log writes that wait for [`LogWrites::take`] to pass them on to the log writer.
     submitted: Vec<LogWrite>,
     /// Messages that may now be sent, because the writes that they waited for are durable.
@@ -104,16 +104,6 @@ impl LogWrites {
             durable,
             ..Self::default()
         }
-    }
-
-    /// Compresses the entries from now on.
-    pub(crate) fn compress(&mut self) {
-        self.compressor.get_or_insert_default();
-    }
-
-    /// Returns the log bytes saved by compression.
-    pub(super) fn saved_bytes(&self) -> u64 {
-        self.compressor.as_ref().map_or(0, |it| it.saved_bytes)
     }
 
     /// Returns the number of writes in flight.
@@ -253,14 +243,8 @@ impl LogWrites {
                 };
                 self.submit(part, full);
             }
-            let saved = self.saved_bytes();
-            let offset = match &mut self.compressor {
-                Some(compressor) => compressor.push(group, entry)?,
-                None => record::push_entry(group, entry)?,
-            };
-            // Count the uncompressed size, because the cache holds the whole entry until it is
-            // durable.
-            write.bytes += (self.saved_bytes() - saved) as usize;
+            let offset = record::push_entry(group, entry)?;
+            self.saved_bytes += entry::saved_bytes(entry::commands_in(&entry.data)) as u64;
             write.entries.push((entry.index, entry.term, offset));
         }
         Ok(())

@@ -41,7 +41,7 @@ impl Replica {
             early_commits: self.early_commit.commits,
             repeated_proposals: self.proposals.repeated,
             quick_elections: self.quick_election.count,
-            log_saved_bytes: self.writes.saved_bytes(),
+            log_saved_bytes: self.writes.saved_bytes,
             hand_overs: self.leadership.hand_overs,
             is_isolated: self.is_isolated,
             had_outage: self.leadership.had_outage(raft),

@@ -15,7 +15,8 @@
 
 use bytes::Bytes;
 use raft::eraftpb::Entry;
-use varve_types::{Commands, DecodeError, Reader, opcode};
+use varve_engine::wal::MAX_PAYLOAD_BYTES;
+use varve_types::{Command, Commands, DecodeError, Reader, opcode};
 
 use crate::membership::change;
 
@@ -101,13 +102,19 @@ pub(crate) fn unknown_format(entry: &Entry) -> Option<u8> {
     (!is_known).then_some(format)
 }
 
-/// Checks the structure of an entry, except for the bodies of its commands.
+/// Checks the structure of an entry, except for the bodies of its commands. Decompression must not
+/// add more than the longest entry.
 pub(crate) fn validate(data: &[u8]) -> Result<EntryHeader, DecodeError> {
     let (header, mut proposals) = decode(data)?;
+    let mut saved = 0_usize;
     while let Some((count, mut commands)) = proposals.next_proposal()? {
         let mut found = 0u32;
-        while commands.next_command()?.is_some() {
+        while let Some((opcode, body)) = commands.next_command()? {
             found += 1;
+            saved = saved.saturating_add(Command::saved_bytes(opcode, body));
+        }
+        if saved > MAX_PAYLOAD_BYTES {
+            return Err(Reader::new(data).error("plain length"));
         }
         if found != count {
             return Err(Reader::new(data).error("command count"));
@@ -160,6 +167,12 @@ impl<'a> Proposals<'a> {
 pub(crate) fn commands_in(data: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     let decoded = decode(data).ok().into_iter();
     decoded.flat_map(|(_, proposals)| proposals.raw_commands())
+}
+
+/// Returns by how many bytes compression has shortened these commands.
+pub(crate) fn saved_bytes<'a>(commands: impl Iterator<Item = (u8, &'a [u8])>) -> usize {
+    let saved = commands.map(|(opcode, body)| Command::saved_bytes(opcode, body));
+    saved.fold(0, usize::saturating_add)
 }
 
 #[cfg(test)]
@@ -225,6 +238,19 @@ mod tests {
         let (count, mut commands) = proposals.next_proposal().unwrap().unwrap();
         assert_eq!((count, commands.next_command().unwrap()), (0, None));
         assert!(proposals.next_proposal().unwrap().is_none());
+    }
+
+    #[test]
+    fn an_entry_that_decompresses_beyond_the_longest_entry_is_rejected() {
+        let is_valid = |count| {
+            let mut commands = Vec::new();
+            for _ in 0..count {
+                let plain_bytes = (1_u32 << 20).to_le_bytes();
+                push_command(&mut commands, opcode::COMPRESSED_TXN, &plain_bytes);
+            }
+            validate(&encode(7, 100, [(&commands[..], count)].into_iter(), 0)).is_ok()
+        };
+        assert!(is_valid(32) && !is_valid(33));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! | 1 entry | `index u64, term u64, type u8, 7 zero bytes`, data |
 //! | 2 hard state | `term u64, vote u64, commit u64` |
 //! | 3 marker | `index u64, term u64, store u64, flags u8, 7 zero bytes`, membership |
-//! | 4 compressed entry | as kind 1, but with `length of the data u32` and an LZ4 block in place of the data |
+//! | 4 compressed entry | as kind 1, but with `length of the data u32` and an LZ4 block in place of the data. Only release 0.4.0 writes it |
 //!
 //! A later record replaces earlier ones:
 //!
@@ -21,7 +21,6 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use protobuf::ProtobufEnum;
 use raft::eraftpb::{Entry, EntryType, HardState};
-use varve_engine::compression::Backoff;
 use varve_engine::wal::{Group, Lsn};
 use varve_types::{DecodeError, Reader};
 
@@ -36,8 +35,7 @@ pub(crate) const KIND_COMPRESSED_ENTRY: u8 = 4;
 /// Bytes of an entry record before its data.
 pub(crate) const ENTRY_HEADER_BYTES: usize = 24;
 
-/// The range of payload lengths for which an entry is compressed. Compressing a shorter payload
-/// saves too little of a 4 KiB log block, and compressing a longer one would delay heartbeats.
+/// The lengths that the data of a compressed entry may have.
 const COMPRESSED_BYTES: RangeInclusive<usize> = 1 << 10..=4 << 20;
 
 const FLAG_RESET: u8 = 1;
@@ -78,36 +76,6 @@ fn entry_header(entry: &Entry) -> [u8; ENTRY_HEADER_BYTES] {
 /// Adds an entry to `group` and returns the offset of its record.
 pub(crate) fn push_entry(group: &mut Group, entry: &Entry) -> Result<u64, RaftError> {
     Ok(group.push(KIND_ENTRY, &[&entry_header(entry), &entry.data])?)
-}
-
-/// Compresses each entry separately, because a follower may need any one of them. Under load, an
-/// entry has enough values to compress well.
-#[derive(Default)]
-pub(crate) struct EntryCompressor {
-    backoff: Backoff,
-    buffer: Vec<u8>,
-    /// The log bytes saved by compression.
-    pub(crate) saved_bytes: u64,
-}
-
-impl EntryCompressor {
-    /// Like [`push_entry`], but compresses the entry if that saves enough space.
-    pub(crate) fn push(&mut self, group: &mut Group, entry: &Entry) -> Result<u64, RaftError> {
-        let data = &entry.data[..];
-        if !COMPRESSED_BYTES.contains(&data.len()) || !self.backoff.admits(data) {
-            return push_entry(group, entry);
-        }
-        let most = lz4_flex::block::get_maximum_output_size(data.len());
-        self.buffer.resize(most.max(self.buffer.len()), 0);
-        let written = lz4_flex::block::compress_into(data, &mut self.buffer).ok();
-        let Some(written) = written.filter(|it| self.backoff.judge(data.len(), *it)) else {
-            return push_entry(group, entry);
-        };
-        let length = (data.len() as u32).to_le_bytes();
-        self.saved_bytes += (data.len() - length.len() - written) as u64;
-        let parts = [&entry_header(entry), &length[..], &self.buffer[..written]];
-        Ok(group.push(KIND_COMPRESSED_ENTRY, &parts)?)
-    }
 }
 
 /// Adds a hard state to `group`.

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use raft::eraftpb::ConfChangeType;
 use varve_engine::backend::Lookahead;
 use varve_engine::mutations::{Mutation, is_on};
-use varve_engine::mvcc::{CommandResponse, MvccError, Reply, WriteTxn};
+use varve_engine::mvcc::{CommandResponse, CompressedValues, MvccError, Reply, WriteTxn};
 use varve_engine::wal::WalReader;
 use varve_types::{
     AlarmAction, AlarmKind, AlarmRequest, AlarmResponse, ApiError, AuthChange, Caller, Check,
-    Command, Commands, MemberAttributes, Quota, opcode,
+    ClusterVersion, Command, Commands, MemberAttributes, Quota, opcode,
 };
 
 use crate::auth::Auth;
@@ -32,7 +32,7 @@ fn operation(opcode: u8) -> usize {
     match opcode {
         opcode::PUT => 0,
         opcode::DELETE_RANGE => 1,
-        opcode::TXN => 2,
+        opcode::TXN | opcode::COMPRESSED_TXN => 2,
         opcode::COMPACTION => 3,
         opcode::LEASE_GRANT => 4,
         opcode::LEASE_REVOKE => 5,
@@ -73,6 +73,8 @@ pub(super) struct ApplyBatch<'a> {
     pub(super) term: u64,
     /// The number of commands applied.
     pub(super) commands: u64,
+    /// The bytes by which compressed transactions have grown.
+    pub(super) decompressed_bytes: usize,
     /// The numbers of successful and of refused commands by operation, as in [`OPERATIONS`].
     pub(super) operations: Operations,
     pub(super) notices: Notices,
@@ -95,6 +97,7 @@ impl<'a> ApplyBatch<'a> {
             answers,
             term: 0,
             commands: 0,
+            decompressed_bytes: 0,
             operations: Operations::default(),
             notices: Notices::default(),
             changes: Vec::new(),
@@ -184,7 +187,7 @@ impl<'a> ApplyBatch<'a> {
                 self.commands += 1;
                 txn.look_ahead(ahead);
             }
-            let command = Command::decode_body(opcode, body).map_err(|_| ApiError::NotCapable);
+            let (command, values) = self.decode(opcode, body);
             let command = match (command, &caller) {
                 (Ok(command), Some(caller)) => self.permit(txn, command, caller)?,
                 (command, _) => command,
@@ -210,7 +213,7 @@ impl<'a> ApplyBatch<'a> {
                     Ok(CommandResponse::LeaseEnd { more: false })
                 }
                 Ok(command) => {
-                    let reply = self.apply_command(txn, &command, replies.is_some())?;
+                    let reply = self.apply_command(txn, &command, &values, replies.is_some())?;
                     self.count_operation(opcode, reply.result.is_err());
                     if let Some(replies) = &mut replies {
                         replies.push(reply);
@@ -228,6 +231,23 @@ impl<'a> ApplyBatch<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Returns a command or its refusal, and its compressed values.
+    fn decode<'c>(
+        &mut self,
+        opcode: u8,
+        body: &'c [u8],
+    ) -> (Result<Command<'c>, ApiError>, CompressedValues<'c>) {
+        if opcode == opcode::COMPRESSED_TXN
+            && self.members().cluster_version() >= ClusterVersion::SEVENTH
+            && let Some((txn, values)) = CompressedValues::split(body)
+        {
+            self.decompressed_bytes += Command::saved_bytes(opcode, body);
+            return (Ok(Command::Txn(txn)), values);
+        }
+        let command = Command::decode_body(opcode, body).map_err(|_| ApiError::NotCapable);
+        (command, CompressedValues::default())
     }
 
     fn count_operation(&mut self, opcode: u8, is_refused: bool) {
@@ -284,16 +304,13 @@ impl<'a> ApplyBatch<'a> {
         &mut self,
         txn: &mut WriteTxn<'_>,
         command: &Command<'_>,
+        values: &CompressedValues<'_>,
         is_awaited: bool,
     ) -> Result<Reply, RaftError> {
         let spare = txn.bytes_in_use() - self.counted_bytes(txn);
         txn.limit_bytes(self.members().max_bytes().saturating_add(spare));
         txn.follow(self.members().cluster_version());
-        let reply = if is_awaited {
-            txn.apply(command)?
-        } else {
-            txn.apply_silent(command)?
-        };
+        let reply = txn.apply_with(command, values, is_awaited)?;
         if reply.result.is_ok() {
             self.notices.count(command);
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use varve_engine::backend::{Backend, Damage, ScrubStats};
 use varve_engine::mvcc::View;
 use varve_engine::wal::WalStats;
-use varve_types::ApiError;
+use varve_types::{ApiError, ClusterVersion, TxnRequest};
 
 use crate::auth::Auth;
 use crate::consensus::io::{ApplyJob, TurnInput};
@@ -25,7 +25,7 @@ use crate::responder::{Proposal, ReadView, Responder};
 use crate::snapshot::incoming::IncomingSnapshot;
 use crate::status::Status;
 use crate::transport::SnapshotAnnouncement;
-use crate::tuning::MAX_QUEUED_PEER_BYTES;
+use crate::tuning::{MAX_QUEUED_PEER_BYTES, MIN_COMPRESSING_VOTERS};
 
 /// A handle to a running [`Node`](crate::Node), for client connections and for the transport.
 /// Cheap to clone.
@@ -50,6 +50,17 @@ impl NodeHandle {
     /// [`ApiError::TooManyRequests`], and never take effect.
     pub fn propose_for(&self, client: u64, proposal: Proposal) {
         self.submit(Some(client), proposal);
+    }
+
+    /// Returns the result of [`View::compress`], if the cluster can take such a command.
+    pub fn compress(&self, txn: &TxnRequest<'_>, plain_bytes: usize) -> Option<Vec<u8>> {
+        let members = self.shared.membership.load();
+        if members.cluster_version() < ClusterVersion::SEVENTH
+            || members.voters().count() < MIN_COMPRESSING_VOTERS
+        {
+            return None;
+        }
+        self.view().compress(txn, plain_bytes)
     }
 
     fn submit(&self, client: Option<u64>, proposal: Proposal) {

@@ -128,6 +128,12 @@ pub struct Metrics {
     pub hand_overs: AtomicU64,
     /// Log bytes saved by compression.
     pub log_saved_bytes: AtomicU64,
+    /// Puts whose value came in the log as a zstd frame.
+    pub applied_frames: AtomicU64,
+    /// Puts whose value came in the log as a delta.
+    pub applied_deltas: AtomicU64,
+    /// Transactions with compressed values whose compares failed.
+    pub outdated_transactions: AtomicU64,
     /// Whether this member refuses requests because it is isolated from its cluster.
     pub is_isolated: AtomicBool,
     /// Reads that timed out or were refused.

@@ -21,7 +21,9 @@ use crate::error::RaftError;
 use crate::membership::Membership;
 use crate::node::batch::{ApplyBatch, ChangeOutcome, Operations, commands_in_memory};
 use crate::node::notices::Notices;
-use crate::tuning::{APPLY_BATCH_REPLY_BYTES, AWAITED_BATCH_COMMANDS};
+use crate::tuning::{
+    APPLY_BATCH_REPLY_BYTES, AWAITED_BATCH_COMMANDS, BUSY_APPLIER_COMMANDS, MAX_APPLY_BYTES,
+};
 
 /// An unpublished batch to which committed entries can still be applied.
 pub(super) struct OpenBatch<'a> {
@@ -97,6 +99,11 @@ impl<'a> OpenBatch<'a> {
         replayed: u64,
         reader: &WalReader,
     ) -> Result<(), RaftError> {
+        // A replay must fit on a disk that its writes have filled before.
+        let mut waiting = commands_ahead(jobs, most_entries, self.last.index);
+        if self.last.index >= replayed && waiting.nth(BUSY_APPLIER_COMMANDS).is_some() {
+            self.txn.prefer_speed();
+        }
         let mut ahead = Lookahead::new(commands_ahead(jobs, most_entries, self.last.index));
         while self.entries < most_entries
             && !self.is_full()
@@ -126,7 +133,8 @@ impl<'a> OpenBatch<'a> {
     fn is_full(&self) -> bool {
         let has_many_replies = self.txn.reply_bytes() >= APPLY_BATCH_REPLY_BYTES;
         let delays_clients = self.is_awaited && self.batch.commands >= AWAITED_BATCH_COMMANDS;
-        has_many_replies || self.txn.is_tidy_due() || delays_clients
+        let is_large = self.batch.decompressed_bytes >= MAX_APPLY_BYTES;
+        has_many_replies || is_large || self.txn.is_tidy_due() || delays_clients
     }
 
     /// Stores a changed membership and changed users and roles, and publishes the batch.

@@ -142,8 +142,7 @@ fn recover_loading(config: &Config, started: &Started) -> Result<Loading, RaftEr
     Loading::recover(&started.files, current, config.snapshot_checkpoint_bytes)
 }
 
-/// Returns the replica that continues from `store`. Its log entries are compressed if the store
-/// uses delta compression.
+/// Returns the replica that continues from `store`.
 fn new_replica(
     settings: Settings,
     replayed: Replayed,
@@ -154,11 +153,7 @@ fn new_replica(
     let unapplied = replayed.log.cached_commands_after(applied);
     store.backend().expect_writes(unapplied);
     let leases = LeaseTable::of_store(&store.view())?;
-    let mut replica = Replica::new(settings, replayed, membership, applied, leases)?;
-    if store.backend().value_stats().stores_deltas {
-        replica.writes.compress();
-    }
-    Ok(replica)
+    Replica::new(settings, replayed, membership, applied, leases)
 }
 
 fn log_start(started: &Started, applied: u64) {

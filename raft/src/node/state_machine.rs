@@ -267,6 +267,12 @@ impl StateMachine {
             (&metrics.store_deletions, in_store.deletions),
             (&metrics.store_ranges, in_store.ranges + in_store.compares),
             (&metrics.store_transactions, in_store.transactions),
+            (&metrics.applied_frames, in_store.frames),
+            (&metrics.applied_deltas, in_store.deltas),
+            (
+                &metrics.outdated_transactions,
+                in_store.outdated_transactions,
+            ),
         ] {
             counter.fetch_add(count, Ordering::Relaxed);
         }
@@ -415,6 +421,12 @@ impl StateMachine {
     #[cfg(feature = "simulation")]
     pub(crate) fn limit_deletions(&mut self, limits: varve_engine::mvcc::DeletionLimits) {
         self.store.limit_deletions(limits);
+    }
+
+    /// Returns whether all applied entries were in the log at startup.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn has_only_replayed(&self) -> bool {
+        self.applied.index <= self.replayed
     }
 
     /// Starts to return all free space to the file system.

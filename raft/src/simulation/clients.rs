@@ -3,7 +3,7 @@
 use std::hash::Hash;
 
 use varve_engine::disk::sim::Rng;
-use varve_types::ApiError;
+use varve_types::{ApiError, KeyRange};
 
 use super::event::Event;
 use super::history::{Action, Condition, Operation, Outcome};
@@ -18,6 +18,9 @@ const CONNECTIONS: usize = 3;
 
 /// The deadline of an impatient client. It is shorter than an election.
 const SHORT_TIMEOUT_US: Micros = 300_000;
+
+/// The lengths of objects, whose updates are proposed as deltas. A long one is created from a frame.
+const OBJECT_BYTES: [usize; 2] = [1_100, 16_500];
 
 impl World {
     /// Schedules the delivery of the members' answers to their clients.
@@ -107,6 +110,16 @@ impl World {
                     let pipeline = self.pipelines.entry((member, life, connection));
                     pipeline.or_default().push(number);
                 }
+                if let Action::Txn {
+                    condition: Condition::Modified(revision),
+                    value,
+                    ..
+                } = action
+                    && OBJECT_BYTES.contains(&value.len())
+                    && *revision > node.view().revision()
+                {
+                    self.count("update at a member that lacks the former version");
+                }
             }
         }
     }
@@ -145,7 +158,8 @@ impl World {
         let last = self.ledger.last();
         let serializable = self.rng.chance(40);
         match self.rng.below(100) {
-            0..=33 => Action::Put {
+            0..=5 => self.choose_update(key),
+            6..=33 => Action::Put {
                 key,
                 value: self.choose_value(),
             },
@@ -182,6 +196,27 @@ impl World {
             _ => Action::Compact {
                 revision: self.recent_revision(20),
             },
+        }
+    }
+
+    /// Returns a write as Kubernetes makes it: a small change of an object, if its revision is the
+    /// expected one. If no key has an object, `key` gets one.
+    fn choose_update(&mut self, key: Vec<u8>) -> Action {
+        let last = self.ledger.last();
+        let mut newest = self.ledger.within(KeyRange::From(b"x"), last);
+        let object = newest.find(|(_, version)| OBJECT_BYTES.contains(&version.value.len()));
+        let mut value = (self.operations.len() as u64).to_be_bytes().to_vec();
+        let key = object.map_or(key, |(key, _)| key.to_vec());
+        if let Some((_, former)) = object {
+            value.extend_from_slice(&former.value[value.len()..]);
+        } else {
+            let length = OBJECT_BYTES[usize::from(self.rng.chance(10))];
+            value.resize_with(length, || self.rng.below(16) as u8);
+        }
+        Action::Txn {
+            condition: Condition::Modified(self.ledger.at(&key, last).map_or(0, |it| it.modified)),
+            keys: vec![key],
+            value,
         }
     }
 

@@ -156,7 +156,8 @@ impl Host {
         self.config.open_store = self.compressing(match incarnation % 4 {
             0 => |engine| compressed::wrap(engine, Compression::None),
             1 => |engine| compressed::wrap(engine, Compression::Lz4),
-            _ => compressed::wrap_with_deltas,
+            2 => compressed::wrap_with_deltas,
+            _ => compressed::wrap_with_quick_deltas,
         });
         let clock = Arc::clone(&self.clock);
         let node = SimNode::start(&self.config, plan, self.lives, incarnation, clock, now)?;

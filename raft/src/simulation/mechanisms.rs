@@ -67,13 +67,21 @@ const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("value updated in place", ANY, |node| node.machine().backend().value_stats().updates_in_place),
     ("values swept", ANY, |node| node.machine().backend().value_stats().moved_bytes),
     ("value stored as a delta", ANY, |node| node.machine().backend().value_stats().deltas),
-    ("base searched ahead of its put", ANY, |node| node.machine().backend().value_stats().planned_deltas),
     ("deleted value copied in compressed form", ANY, |node| node.machine().backend().value_stats().copied_forms),
     ("unused base removed", ANY, |node| node.machine().backend().value_stats().removed_bases),
-    ("log entry compressed", ANY, |node| get(&node.metrics().log_saved_bytes)),
+    ("delta in an entry applied", PEERS, |node| get(&node.metrics().applied_deltas)),
+    ("compare of a compressed transaction failed", PEERS, |node| get(&node.metrics().outdated_transactions)),
+    ("frame in an entry applied", PEERS, |node| get(&node.metrics().applied_frames)),
+    ("delta in an entry composed with the stored one", PEERS, |node| node.machine().backend().value_stats().composed_deltas),
+    ("frame in an entry stored as a base", PEERS, |node| node.machine().backend().value_stats().adopted_frames),
+    ("plain value made a base by a busy applier", &[Everything], |node| node.machine().backend().value_stats().promoted_values),
     ("long key stored", ANY, |node| node.view().count(KeyRange::Between(b"x07", b"x08"), 0).unwrap_or(0) as u64),
     ("vacuum", ANY, |node| node.machine().backend().vacuums().into()),
 ];
+
+const DELTA_REPLAYED: &str = "delta in an entry replayed";
+const DELTA_AFTER_SNAPSHOT: &str = "delta in an entry applied in a snapshot's store";
+const DELTA_AFTER_ELECTION: &str = "delta in an entry applied under a new leader";
 
 /// The simulation's coverage checks that use its own event counters: an event's name, and the fault profiles
 /// that must trigger it.
@@ -113,6 +121,10 @@ const COUNTED: &[(&str, Profiles)] = &[
     ("old revision read in a transaction", ANY),
     ("held revision read after its compaction", ANY),
     ("compressed value stored", ANY),
+    ("update at a member that lacks the former version", OUTAGES),
+    (DELTA_REPLAYED, &[Everything, Disks]),
+    (DELTA_AFTER_SNAPSHOT, OUTAGES),
+    (DELTA_AFTER_ELECTION, OUTAGES),
     ("increment restored", ANY),
     ("defrag", ANY),
 ];
@@ -145,6 +157,17 @@ pub(super) fn read_gauges(node: &mut SimNode, counts: &mut BTreeMap<&'static str
         let now = gauge(node);
         if now > std::mem::replace(&mut node.gauges[number], now) {
             *counts.entry(name).or_default() += 1;
+        }
+    }
+    let applied = get(&node.metrics().applied_deltas);
+    if applied > std::mem::replace(&mut node.applied_deltas, applied) {
+        let applied = node.view().applied();
+        for (name, holds) in [
+            (DELTA_REPLAYED, node.machine().has_only_replayed()),
+            (DELTA_AFTER_SNAPSHOT, node.installed() > 0),
+            (DELTA_AFTER_ELECTION, applied.term < node.handle.term()),
+        ] {
+            *counts.entry(name).or_default() += u64::from(holds);
         }
     }
 }

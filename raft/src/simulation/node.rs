@@ -131,6 +131,8 @@ pub(super) struct SimNode {
     /// The last value of each coverage gauge in `mechanisms::GAUGED`. A rise shows that its code path has
     /// run.
     pub(super) gauges: Vec<u64>,
+    /// The last value of the metric of this name.
+    pub(super) applied_deltas: u64,
 }
 
 impl SimNode {
@@ -205,6 +207,7 @@ impl SimNode {
             is_defragmenting: false,
             defragmented: Inbox::default(),
             gauges: Vec::new(),
+            applied_deltas: 0,
         };
         node.gauges = mechanisms::gauges(&node);
         Ok(node)

@@ -172,8 +172,8 @@ impl World {
             // that causes stale reads.
             _ if self.plan.profile == Profile::Pauses && self.seed.is_multiple_of(2) => return,
             0 => return,
-            2 | 5 => self.rng.below(8),
-            _ => 7,
+            2 | 5 => self.rng.below(u64::from(ClusterVersion::NEWEST.0) + 2),
+            _ => u64::from(ClusterVersion::NEWEST.0) + 1,
         };
         let name = ClusterVersion::SECOND.hold_role();
         let change = match choice {

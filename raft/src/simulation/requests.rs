@@ -4,7 +4,7 @@
 use varve_engine::mvcc::{CommandResponse, MvccError, Reply, View};
 use varve_types::{
     ApiError, Command, CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest,
-    RequestOp, ResponseOp, TxnRequest,
+    RequestOp, ResponseOp, TxnRequest, opcode,
 };
 
 use super::history::{Action, Outcome, Version};
@@ -147,7 +147,10 @@ pub(super) fn send(
     if action.is_write() {
         let respond = move |answer| answers.push((number, outcome_of_write(&sent, answer)));
         let responder = Responder::new(respond).with_abandoned(abandoned);
-        let proposal = Proposal::of(&command(action), responder);
+        let proposal = match compress(node, action) {
+            Some(body) => Proposal::of_encoded(opcode::COMPRESSED_TXN, &body, responder),
+            None => Proposal::of(&command(action), responder),
+        };
         return node.propose_for(connection, proposal);
     }
     node.read(Responder::new(move |answer| {
@@ -157,6 +160,16 @@ pub(super) fn send(
         };
         answers.push((number, outcome));
     }));
+}
+
+/// Returns the body of the compressed write, if the member would propose one.
+fn compress(node: &NodeHandle, write: &Action) -> Option<Vec<u8>> {
+    let Command::Txn(txn) = command(write) else {
+        return None;
+    };
+    let mut plain = Vec::new();
+    txn.encode(&mut plain);
+    node.compress(&txn, plain.len())
 }
 
 /// Announces the range deletions among `steps`, as the server does for large ones. Calls `then`

@@ -6,7 +6,7 @@ use varve_engine::wal::Group;
 
 use super::membership;
 use crate::error::RaftError;
-use crate::log::record::{self, EntryCompressor, LogRecord, Marker};
+use crate::log::record::{self, LogRecord, Marker};
 
 fn only_record(group: &Group) -> (u8, Vec<u8>) {
     let mut records = group.iter();
@@ -49,26 +49,18 @@ fn a_compressed_entry_decodes_from_the_golden_bytes_and_a_wrong_length_is_reject
         data: vec![b'a'; 1024].into(),
         ..Entry::default()
     };
-    let mut group = Group::new();
-    let mut compressor = EntryCompressor::default();
-    compressor.push(&mut group, &entry).unwrap();
-    let (kind, payload) = only_record(&group);
-    assert_eq!(compressor.saved_bytes as usize, 24 + 1024 - payload.len());
     let head = [
         [2, 3, 0].map(u64::to_le_bytes).as_flattened(),
         &[0, 4, 0, 0],
     ]
     .concat();
-    assert_eq!((kind, &payload[..28]), (4, &head[..]));
     // A literal, a match of 1018 bytes, and 5 literals.
-    let golden = [&head[..], b"\x1fa\x01\0\xff\xff\xff\xea\x50aaaaa"].concat();
-    for mut payload in [payload, golden] {
-        let decoded = record::decode(0, 4, payload.clone().into());
-        assert_eq!(decoded.unwrap(), LogRecord::Entry(entry.clone()));
-        for length in [0, 1023, 1025, u32::MAX] {
-            payload[24..28].copy_from_slice(&length.to_le_bytes());
-            assert!(record::decode(0, 4, payload.clone().into()).is_err());
-        }
+    let mut payload = [&head[..], b"\x1fa\x01\0\xff\xff\xff\xea\x50aaaaa"].concat();
+    let decoded = record::decode(0, 4, payload.clone().into());
+    assert_eq!(decoded.unwrap(), LogRecord::Entry(entry));
+    for length in [0, 1023, 1025, u32::MAX] {
+        payload[24..28].copy_from_slice(&length.to_le_bytes());
+        assert!(record::decode(0, 4, payload.clone().into()).is_err());
     }
 }
 

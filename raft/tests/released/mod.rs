@@ -164,7 +164,7 @@ fn data_directories_and_snapshots_of_earlier_releases_open_with_all_their_data()
             assert!(member.starts_with("varve 1\n"), "{member}");
             assert_eq!(
                 log_format(&path(name)),
-                5,
+                6,
                 "earlier releases must refuse it"
             );
         }
@@ -173,7 +173,7 @@ fn data_directories_and_snapshots_of_earlier_releases_open_with_all_their_data()
         let length = file.len() as u64;
         let open = || SnapshotFileReader::new(Cursor::new(&file), length).unwrap();
         let restored = restore(&config(&path("restored")), &mut open()).unwrap();
-        assert_eq!(log_format(&path("restored")), 5);
+        assert_eq!(log_format(&path("restored")), 6);
         assert_eq!(open().outline().unwrap().info(), Some(restored.snapshot));
         let (node, view) = release.open(&path("restored"), release.snapshot);
         compare(&view);
@@ -199,7 +199,7 @@ fn directories_of_cluster_versions_3_to_5_keep_their_data_and_get_the_newest_log
         let (node, _) = release.open(folder.path(), release.killed);
         assert_eq!(node.handle().members().cluster_version().0, version);
         node.shutdown().unwrap();
-        assert_eq!(log_format(folder.path()), 5);
+        assert_eq!(log_format(folder.path()), 6);
     }
 }
 

@@ -72,6 +72,11 @@ pub const TARGETS: &[Target] = &[
     target("compressed_entry", replica::read_compressed_entry, || {
         vec![replica::compressed_entry()]
     }),
+    target(
+        "compressed_transaction",
+        store::compressed_transaction,
+        store::transaction_seeds,
+    ),
     target("log_summary", replica::read_summary, || {
         vec![replica::summary()]
     }),

@@ -3,15 +3,22 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
+use varve_engine::backend::compressed::wrap_with_deltas;
+use varve_engine::backend::memory::Memory;
 use varve_engine::backend::{Applied, Backend, Direction, Result, TreeId};
 use varve_engine::btree::page::PAGE_BYTES;
 use varve_engine::btree::{Btree, Options};
 use varve_engine::compression::{Packer, Unpacker};
 use varve_engine::disk::{Disk, OpenMode, SimDisk};
+use varve_engine::mvcc::{BatchOptions, CompressedValues, Store};
+use varve_engine::wal::MAX_PAYLOAD_BYTES;
 use varve_engine::wal::record::{
     GroupScan, MAX_GROUP_BYTES, decode_group, decode_header, decode_record,
+};
+use varve_types::{
+    Command, Compare, CompareTarget, PutRequest, RangeRequest, RequestOp, TxnRequest, opcode,
 };
 
 const TREE: TreeId = TreeId(1);
@@ -192,4 +199,64 @@ pub(crate) fn stream_seeds() -> Vec<Vec<u8>> {
         stream.extend(packed);
     }
     vec![stream]
+}
+
+fn object(version: u8) -> Vec<u8> {
+    let lines = (0..200).map(|line| format!("field {line}: {}\n", version * u8::from(line == 90)));
+    String::from_iter(lines).into_bytes()
+}
+
+/// Returns a store in which the key `a` has an object at revision 2.
+fn store_with_object(has_deltas: bool) -> Store {
+    let mut backend: Arc<dyn Backend> = Arc::new(Memory::new());
+    if has_deltas {
+        backend = wrap_with_deltas(backend).expect("an engine");
+    }
+    let mut store = Store::open(backend).expect("a store");
+    let mut batch = store.begin(BatchOptions::default()).expect("a batch");
+    let put = batch.apply(&Command::Put(PutRequest::new(b"a", &object(0))));
+    put.and_then(|_| batch.publish(Applied::default()))
+        .expect("room");
+    store
+}
+
+/// Applies the body of a compressed transaction. An invalid one is refused, and never
+/// counts as damage of the store.
+pub(crate) fn compressed_transaction(body: &[u8]) -> bool {
+    let saved = Command::saved_bytes(opcode::COMPRESSED_TXN, body);
+    if saved > MAX_PAYLOAD_BYTES {
+        return false; // A replica rejects the entry.
+    }
+    let Some((txn, values)) = CompressedValues::split(body) else {
+        return false;
+    };
+    let txn = Command::Txn(txn);
+    // The first store composes deltas, and the second builds the values.
+    let [composed, built] = [true, false].map(|has_deltas| {
+        let mut store = store_with_object(has_deltas);
+        let before = store.view().bytes_in_use();
+        let mut batch = store.begin(BatchOptions::default()).expect("a batch");
+        let reply = batch.apply_with(&txn, &values, true).expect("no damage");
+        let view = batch.publish(Applied::default()).expect("room").view;
+        assert!(view.bytes_in_use() <= 2 * before + (saved + 20 * body.len()) as u64);
+        let all = view.range(&RangeRequest::new(b"\0", b"\0"));
+        (reply, view.hash(), all.expect("no damage"))
+    });
+    assert!(composed == built);
+    built.0.result.is_ok()
+}
+
+pub(crate) fn transaction_seeds() -> Vec<Vec<u8>> {
+    let body_of = |value: Vec<u8>| {
+        let txn = TxnRequest {
+            compare: vec![Compare::equal(b"a", CompareTarget::Mod(2))],
+            success: vec![RequestOp::Put(PutRequest::new(b"a", &value))],
+            failure: Vec::new(),
+        };
+        let body = store_with_object(true)
+            .view()
+            .compress(&txn, value.len() + 100);
+        body.expect("a delta or a frame")
+    };
+    vec![body_of(object(1)), body_of(b"unrelated ".repeat(2000))]
 }

@@ -32,12 +32,29 @@ impl Engine {
     pub(crate) fn with_settings(self) -> &'static str {
         self.0
     }
+
+    /// Returns the engine's setting `deltas`. An invalid one counts as absent, because opening the
+    /// store reports it.
+    pub(crate) fn deltas(self) -> Option<bool> {
+        backend::compressed::deltas_setting(self.0).ok().flatten()
+    }
 }
 
 impl Default for Engine {
     fn default() -> Self {
         Self(backend::default_name())
     }
+}
+
+/// How a node stores new values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Values {
+    /// As deltas. A busy node searches no bases.
+    Deltas,
+    /// As deltas, under any load.
+    Dense,
+    /// Each value alone.
+    Single(backend::Compression),
 }
 
 /// The disk I/O backend (`--disk`).

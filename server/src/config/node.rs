@@ -10,7 +10,7 @@ use varve_raft::InitialCluster;
 
 use super::auth::AuthToken;
 use super::called::Called;
-use super::choices::{ClusterState, Console, Disk, Engine};
+use super::choices::{ClusterState, Console, Disk, Engine, Values};
 use super::compaction::AutoCompaction;
 use super::discovery::Discovery;
 use super::formation::Formation;
@@ -112,9 +112,11 @@ pub struct Config {
     /// Whether fsync is skipped, so that a power loss can destroy the data (`--unsafe-no-fsync`).
     pub unsafe_no_fsync: bool,
     pub value_compression: Compression,
-    /// Whether new values are stored as deltas, and the log is compressed
-    /// (`--value-compression delta`). It applies only if `value_compression` is `None`.
+    /// Whether new values are stored as deltas (`--value-compression delta`). It applies only if
+    /// `value_compression` is `None`, and the engine does not have the setting `deltas=false`.
     pub value_deltas: bool,
+    /// Whether a busy member still searches a base for each value (`--value-compression dense`).
+    pub value_density: bool,
     /// Whether this member compresses its traffic to other members (`--peer-compression zstd`).
     pub peer_compression: bool,
     pub workers: u16,
@@ -139,6 +141,22 @@ pub struct Config {
 }
 
 impl Config {
+    /// Returns how new values are stored. Both `--value-compression` and the engine's setting can turn
+    /// deltas off.
+    pub(crate) fn values(&self) -> Values {
+        let is_off = !self.value_deltas || self.engine.deltas() == Some(false);
+        match self.value_compression {
+            Compression::None if is_off => Values::Single(Compression::None),
+            Compression::None if self.value_density => Values::Dense,
+            Compression::None => Values::Deltas,
+            compression => Values::Single(compression),
+        }
+    }
+
+    pub(crate) fn stores_deltas(&self) -> bool {
+        !matches!(self.values(), Values::Single(_))
+    }
+
     /// Returns the directory with all files of the member.
     pub(crate) fn member_dir(&self) -> PathBuf {
         self.data_dir.join(varve_raft::layout::MEMBER_DIR)

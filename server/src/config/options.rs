@@ -455,11 +455,13 @@ settings! {
     Storage "unsafe-no-fsync" = "false" => unsafe_no_fsync: boolean,
         "Do not wait until writes are on the disk. Only for tests: a power loss destroys the data.";
     Storage "value-compression" = "delta",
-        "Compression of new values: delta (stores the difference from a similar value, and also\n\
-         compresses the WAL), lz4 (compresses each value of 1 KiB or more separately), or none.\n\
-         Existing values stay readable, and members may use different settings.",
-        |config, text| (config.value_deltas, config.value_compression) = word(text, &[
-            ("delta", (true, Compression::None)), ("lz4", (false, Compression::Lz4)), ("none", (false, Compression::None)),
+        "Compression of new values: delta (stores and replicates the difference from a similar\n\
+         value), dense (like delta, but also under full load, which is slower), lz4 (compresses\n\
+         each value of 1 KiB or more separately), or none. Existing values stay readable, and\n\
+         members may use different settings.",
+        |config, text| (config.value_deltas, config.value_density, config.value_compression) = word(text, &[
+            ("delta", (true, false, Compression::None)), ("dense", (true, true, Compression::None)),
+            ("lz4", (false, false, Compression::Lz4)), ("none", (false, false, Compression::None)),
         ])?;
     Storage "scrub-interval" = "24h" => scrub_interval: duration,
         "Period over which the background scrub verifies all of the node's files. 0 to disable.";

@@ -9,7 +9,7 @@ use varve_engine::disk::uring::UringDisk;
 use varve_engine::trace::{Recorder, TraceOptions};
 use varve_raft::StoreOpener;
 
-use crate::config::{Config, Disk, Engine};
+use crate::config::{Config, Disk, Engine, Values};
 
 /// The recorder of storage engine calls (`--engine-trace`). It is static so that it survives when a damaged
 /// node restarts within the process.
@@ -49,19 +49,22 @@ impl Storage {
         Self { disk, fallback }
     }
 
-    /// Returns a function that opens stores of `engine`.
+    /// Returns a function that opens stores of `engine`. They store deltas if the engine's
+    /// settings say so.
     pub fn opener(&self, engine: Engine, compression: Compression) -> StoreOpener {
-        self.recording_opener(engine, compression, false, None)
+        let values = match engine.deltas() {
+            Some(true) => Values::Dense,
+            _ => Values::Single(compression),
+        };
+        self.recording_opener(engine, values, None)
     }
 
     /// Returns a function that opens stores of `engine`, and records the calls of the first store
-    /// if there is a `trace`. Values are stored as deltas if the engine's own settings say so.
-    /// Without such a setting, `deltas` decides, but only if `compression` is `None`.
+    /// if there is a `trace`.
     pub(super) fn recording_opener(
         &self,
         engine: Engine,
-        compression: Compression,
-        deltas: bool,
+        values: Values,
         trace: Option<TraceOptions>,
     ) -> StoreOpener {
         let disk = Arc::clone(&self.disk);
@@ -75,11 +78,11 @@ impl Storage {
             if let Some(trace) = &trace {
                 store = RECORDER.record(store, trace);
             }
-            let by_flag = deltas && compression == Compression::None;
-            if compressed::deltas_setting(engine.with_settings())?.unwrap_or(by_flag) {
-                return compressed::wrap_with_deltas(store);
+            match values {
+                Values::Deltas => compressed::wrap_with_quick_deltas(store),
+                Values::Dense => compressed::wrap_with_deltas(store),
+                Values::Single(compression) => compressed::wrap(store, compression),
             }
-            compressed::wrap(store, compression)
         })
     }
 }

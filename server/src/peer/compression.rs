@@ -10,7 +10,7 @@ use varve_engine::compression::{Packer, Unpacker};
 use varve_protocol::{Flags, HEADER_SIZE, OwnedFrame, begin_frame, finish_frame, opcode};
 
 use super::handshake::PeerError;
-use crate::tuning::{LINK_PACKING_BURST, LINK_PACKING_DIVISOR};
+use crate::tuning::{LINK_PACKING_BURST, LINK_PACKING_DIVISOR, LINK_PACKING_PAUSE};
 
 /// Minimum length in bytes of a frame body that is compressed. Heartbeats and acknowledgements are
 /// shorter.
@@ -29,8 +29,8 @@ pub(super) struct FramePacker {
 }
 
 impl FramePacker {
-    /// Returns a packer for the replica's thread. Under high load, the packer sends frames
-    /// uncompressed, so that it takes only a share of that thread's time.
+    /// Returns a packer for the replica's thread. Under high load, that thread has no time to
+    /// spare, so the packer sends frames uncompressed.
     pub(super) fn paced() -> Self {
         Self {
             spent_until: Some(Instant::now()),
@@ -57,6 +57,9 @@ impl FramePacker {
             // disable compression for minutes.
             let spent = (started.elapsed() * LINK_PACKING_DIVISOR).min(LINK_PACKING_BURST);
             *until = started.max(*until) + spent;
+            if *until > started + LINK_PACKING_BURST {
+                *until += LINK_PACKING_PAUSE;
+            }
         }
         if !is_packed {
             return frame;

@@ -65,6 +65,8 @@ pub struct Service {
     pub slow_log: SlowLog,
     /// Limits for client requests.
     pub limits: RequestLimits,
+    /// Whether transactions are proposed with compressed values. Both flags that turn compression off prevent it.
+    pub(crate) compresses_proposals: bool,
     /// Time for which a client may read nothing of a snapshot (`--slow-snapshot-timeout`). After it, the
     /// transfer is aborted if it makes the store grow or delays another snapshot.
     pub(crate) slow_snapshot_timeout: Duration,

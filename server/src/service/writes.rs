@@ -23,7 +23,7 @@ use varve_protocol::{ErrorCode, WireError};
 use varve_raft::{Replies, Responder, Stages, least_version_for};
 use varve_types::{
     ApiError, ClusterVersion, Command, MAX_KEY_BYTES, MAX_LONG_KEY_BYTES, MAX_REPLY_BYTES,
-    MAX_STORED_KEY_BYTES, PutRequest, ResponseHeader, TxnRequest, push_command,
+    MAX_STORED_KEY_BYTES, PutRequest, ResponseHeader, TxnRequest, opcode, push_command,
 };
 
 use super::commands::encoded;
@@ -63,6 +63,8 @@ pub(crate) struct ClientBatch<W> {
     /// The payload of the batch's Raft proposal: a command with the client's identity, then the writes. Each
     /// is encoded as `[u32 length][u8 opcode][body]`.
     pub(crate) commands: Vec<u8>,
+    /// The bytes of the writes as their client sent them, before compression.
+    plain_bytes: usize,
     pub(crate) count: usize,
     /// The largest possible size of the keys and values in the replies.
     pub(crate) reply_bytes: usize,
@@ -120,6 +122,7 @@ impl<W: Default> Writes<W> {
             self.batches.push(ClientBatch {
                 client: client.clone(),
                 commands,
+                plain_bytes: 0,
                 count: 0,
                 reply_bytes: 0,
                 likely_reply_bytes: 0,
@@ -131,7 +134,11 @@ impl<W: Default> Writes<W> {
         }
         let last = self.batches.len() - 1;
         let batch = &mut self.batches[last];
-        push_command(&mut batch.commands, command.opcode(), body);
+        match client.compress(command, body.len()) {
+            Some(short) => push_command(&mut batch.commands, opcode::COMPRESSED_TXN, &short),
+            None => push_command(&mut batch.commands, command.opcode(), body),
+        }
+        batch.plain_bytes += body.len();
         if let Command::LeaseRevoke(revoke) = command {
             batch.revoked.push((batch.count, revoke.id));
         }
@@ -148,7 +155,7 @@ impl<W> ClientBatch<W> {
     fn takes(&self, client: &Guarded) -> bool {
         self.client.is(client)
             && self.steps == ExtraSteps::default()
-            && self.commands.len() < BATCH_BYTES
+            && self.commands.len().max(self.plain_bytes) < BATCH_BYTES
             && self.reply_bytes < client.memory.reply_bytes / 2
     }
 }
@@ -337,6 +344,15 @@ impl Service {
         match command {
             Command::Txn(txn) => self.check_counts(txn),
             _ => Ok(()),
+        }
+    }
+
+    /// Returns the body of a transaction of length `bytes` with compressed values, if that is
+    /// shorter.
+    fn compress(&self, command: &Command<'_>, bytes: usize) -> Option<Vec<u8>> {
+        match command {
+            Command::Txn(txn) if self.compresses_proposals => self.node.compress(txn, bytes),
+            _ => None,
         }
     }
 

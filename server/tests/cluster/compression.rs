@@ -5,16 +5,19 @@ use std::sync::{Arc, Mutex};
 
 use varve_client::Client;
 use varve_engine::random;
-use varve_types::PutRequest;
+use varve_types::{Compare, CompareTarget, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
+use super::restore::{lose, restore};
 use super::versions::{ABSENT, SECOND_RELEASE, stand_in};
 use crate::common::{Cluster, Member, run_varvectl, wait_for_version};
 
 const VALUES: usize = 200;
 const VALUE_BYTES: usize = 4000;
 const PUT_BYTES: f64 = (VALUES * VALUE_BYTES) as f64;
+const SAVED_IN_LOG: &str = "varve_wal_saved_bytes_total";
 
-/// Puts values that compress to a third individually, and far better together.
+/// Creates and updates objects as Kubernetes does. They compress to a third individually, and far
+/// better together.
 async fn put_objects(client: &Client, mut seed: u64) {
     let words = (0..VALUE_BYTES / 16)
         .map(|_| format!("\"phase\": \"{:04x}\",", random::next(&mut seed) as u16));
@@ -22,10 +25,27 @@ async fn put_objects(client: &Client, mut seed: u64) {
     for number in 0..VALUES {
         value[100..108].copy_from_slice(&number.to_le_bytes());
         let key = format!("pod{}", number % 50);
-        client
-            .put(&PutRequest::new(key.as_bytes(), &value))
+        let key = key.as_bytes();
+        let former = client
+            .range(&RangeRequest::key(key))
             .await
-            .unwrap();
+            .unwrap()
+            .body
+            .kvs;
+        let revision = former.first().map_or(0, |it| it.mod_revision);
+        let update = TxnRequest {
+            compare: vec![Compare::equal(key, CompareTarget::Mod(revision))],
+            success: vec![RequestOp::Put(PutRequest::new(key, &value))],
+            failure: Vec::new(),
+        };
+        assert!(client.txn(update).await.unwrap().body.succeeded);
+        let found = client
+            .range(&RangeRequest::key(key))
+            .await
+            .unwrap()
+            .body
+            .kvs;
+        assert!(found[0].value == value);
     }
 }
 
@@ -75,12 +95,12 @@ async fn similar_values_are_compressed_in_store_wal_snapshot_and_transit_and_sur
     let mut cluster = Cluster::start(3, &[]);
     assert!(cost_of_links(&cluster, 1).await < 0.5);
     let saved = |member: &Member| member.metric("varve_peer_saved_bytes_total");
-    assert!(cluster.members.iter().map(saved).sum::<f64>() > 1.5 * PUT_BYTES);
+    assert!(cluster.members.iter().map(saved).sum::<f64>() > 0.4 * PUT_BYTES);
     for member in &cluster.members {
         assert_eq!(member.metric("varve_store_deltas_total"), VALUES as f64);
         assert!(member.metric("varve_store_stored_bytes") < PUT_BYTES / 10.0);
         assert!(member.metric("varve_quota_used_bytes") > PUT_BYTES);
-        assert!(member.metric("varve_wal_saved_bytes_total") > PUT_BYTES / 3.0);
+        assert!(member.metric(SAVED_IN_LOG) > 0.7 * PUT_BYTES);
     }
     let (format, bytes) = snapshot_of(&cluster, "snapshot");
     assert!(format == 2 && bytes < PUT_BYTES / 10.0, "{format}, {bytes}");
@@ -104,7 +124,7 @@ async fn each_kind_of_compression_can_be_disabled_by_a_flag() {
     assert!(cost_of_links(&cluster, 1).await > 2.0);
     for name in [
         "varve_store_deltas_total",
-        "varve_wal_saved_bytes_total",
+        SAVED_IN_LOG,
         "varve_peer_saved_bytes_total",
     ] {
         assert_eq!(cluster.members[0].metric(name), 0.0);
@@ -112,7 +132,43 @@ async fn each_kind_of_compression_can_be_disabled_by_a_flag() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_held_at_version_5_uses_only_formats_that_the_last_release_reads() {
+async fn updates_are_logged_whole_with_either_flag_or_with_too_few_voters_to_heal() {
+    for (count, flags) in [
+        (3, &["--peer-compression=none"][..]),
+        (
+            3,
+            &["--value-compression=none", "--engine=btree:deltas=true"],
+        ),
+        (2, &[]),
+    ] {
+        let cluster = Cluster::start(count, flags);
+        let member = &cluster.members[0];
+        put_objects(&member.client(), 1).await;
+        assert_eq!(member.metric(SAVED_IN_LOG), 0.0, "{flags:?}");
+        let stores_deltas = member.metric("varve_store_deltas_total") > 0.0;
+        assert_eq!(stores_deltas, flags.len() < 2, "{flags:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_cluster_expands_deltas_from_the_restored_values() {
+    let mut cluster = Cluster::start(3, &[]);
+    put_objects(&cluster.members[0].client(), 1).await;
+    snapshot_of(&cluster, "snapshot");
+    for index in 0..3 {
+        lose(&mut cluster, index);
+        restore(&cluster, index, &cluster.path().join("snapshot"));
+    }
+    (0..3).for_each(|index| cluster.spawn(index));
+    cluster.wait_healthy();
+    wait_for_version(&cluster.members, 7);
+    put_objects(&cluster.members[1].client(), 1).await;
+    cluster.assert_same_state().await;
+    assert!(cluster.members[1].metric(SAVED_IN_LOG) > 0.9 * PUT_BYTES);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_held_cluster_uses_only_formats_that_the_releases_of_its_version_read() {
     let mut cluster = Cluster::prepare(3, &[]);
     let third = Arc::new(Mutex::new(SECOND_RELEASE));
     stand_in(cluster.members[2].peer_port, Arc::clone(&third));
@@ -125,8 +181,14 @@ async fn a_cluster_held_at_version_5_uses_only_formats_that_the_last_release_rea
     assert!(cost_of_links(&cluster, 1).await > 1.0);
     assert_eq!(snapshot_of(&cluster, "held").0, 1);
 
-    varvectl(&cluster.members[0], &["cluster-version", "release"]);
+    varvectl(&cluster.members[0], &["cluster-version", "hold", "6"]);
     wait_for_version(&cluster.members[..2], 6);
     assert!(cost_of_links(&cluster, 2).await < 0.5);
-    assert_eq!(snapshot_of(&cluster, "released").0, 2);
+    assert_eq!(snapshot_of(&cluster, "raised").0, 2);
+    assert_eq!(cluster.members[0].metric(SAVED_IN_LOG), 0.0);
+
+    varvectl(&cluster.members[0], &["cluster-version", "release"]);
+    wait_for_version(&cluster.members[..2], 7);
+    cost_of_links(&cluster, 2).await;
+    assert!(cluster.members[0].metric(SAVED_IN_LOG) > 0.7 * PUT_BYTES);
 }

@@ -9,13 +9,13 @@ use crate::common::{Cluster, get, put, run_to_end, run_varvectl, wait_until};
 const SAYS_WHAT_TO_DO: &str = "Stop the one that is left over from the former cluster";
 
 /// Stops a member and deletes its data.
-fn lose(cluster: &mut Cluster, index: usize) {
+pub(super) fn lose(cluster: &mut Cluster, index: usize) {
     cluster.members[index].kill();
     std::fs::remove_dir_all(&cluster.members[index].data_dir).unwrap();
 }
 
 /// Restores the data directory of a member, and returns the cluster's id.
-fn restore(cluster: &Cluster, index: usize, file: &Path) -> String {
+pub(super) fn restore(cluster: &Cluster, index: usize, file: &Path) -> String {
     let mut arguments = vec!["snapshot".to_owned(), "restore".to_owned()];
     arguments.push(file.display().to_string());
     let flags = cluster.arguments(index);

@@ -57,7 +57,7 @@ async fn welcomes_the_third(cluster: &Cluster) -> bool {
     stream.write_all(&bytes).unwrap();
     let length = stream.read(&mut answer).unwrap();
     let answer = String::from_utf8_lossy(&answer[..length]);
-    let is_welcome = answer.contains(concat!(env!("CARGO_PKG_VERSION"), "+cluster.6"));
+    let is_welcome = answer.contains(concat!(env!("CARGO_PKG_VERSION"), "+cluster.7"));
     assert!(is_welcome || answer.contains("cannot follow"), "{answer}");
     is_welcome
 }
@@ -104,7 +104,7 @@ async fn the_cluster_version_rises_as_far_as_members_and_operator_allow() {
         let (out, error, _) = run_varvectl(&[&start, words].concat());
         out + &error
     };
-    let shown = |state| format!("cluster version {state}\n{endpoint} follows up to version 6\n");
+    let shown = |state| format!("cluster version {state}\n{endpoint} follows up to version 7\n");
 
     // The transaction is rejected, because the earlier release would refuse it when applying it.
     assert_eq!(
@@ -136,12 +136,12 @@ async fn the_cluster_version_rises_as_far_as_members_and_operator_allow() {
         "{errors:?}"
     );
     assert!(ctl(&["release"]).contains(", not held\n"));
-    wait_for_version(&cluster.members[..2], 6);
+    wait_for_version(&cluster.members[..2], 7);
     assert_eq!(put_beyond_old_limits(&cluster.members[0]).await, [""; 0]);
     becomes(SECOND_RELEASE);
     assert!(!welcomes_the_third(&cluster).await, "however late it comes");
-    assert!(ctl(&["hold", "2"]).contains("has risen to 6 already"));
-    assert_eq!(ctl(&[]), shown("6, not held"));
+    assert!(ctl(&["hold", "2"]).contains("has risen to 7 already"));
+    assert_eq!(ctl(&[]), shown("7, not held"));
 }
 
 #[tokio::test]
@@ -222,7 +222,7 @@ fn a_new_cluster_has_the_newest_version_once_authentication_is_enabled() {
     cluster.spawn(1);
     cluster.wait_healthy();
     enable_auth(&cluster.members[0]);
-    assert!(has_version(&cluster.members[0], 6));
+    assert!(has_version(&cluster.members[0], 7));
 }
 
 #[test]
@@ -246,7 +246,7 @@ fn a_restored_cluster_has_the_newest_version_once_it_issues_a_token() {
     }
     cluster.wait_healthy();
     log_in(&cluster.members[0]);
-    assert!(has_version(&cluster.members[0], 6));
+    assert!(has_version(&cluster.members[0], 7));
 }
 
 #[test]

@@ -2,10 +2,11 @@
 //!
 //! ```text
 //! key    100, id (u64, big-endian)
-//! value  id of the parent or 0, length, crc32c (u32) of the base, zstd frame
+//! value  id of the parent or 0, length, crc32c (u32) of the base, content
 //! ```
 //!
-//! The frame holds the base, or its delta from the parent.
+//! The content is a zero byte and the base, or a zstd frame. The frame holds the base, or its delta
+//! from the parent. Only release 0.4.0 gives a base a parent.
 //!
 //! Invariants:
 //! 1. A base never changes, and an open store never reuses the id of a base. So a cached base is
@@ -13,18 +14,18 @@
 //! 2. A parent has a lower id than its child, and a base has at most [`MAX_ANCESTORS`] ancestors. That bounds the
 //!    work of a read, however often its key was updated.
 
-use std::cell::RefCell;
-use std::sync::Arc;
+use std::borrow::Cow;
 
+use bytes::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use rustc_hash::FxBuildHasher;
-use zstd::zstd_safe::{CCtx, DCtx, compress_bound};
 
-use super::{OWN_TREE, corrupt, delta, form};
+use super::{OWN_TREE, corrupt, form};
 use crate::backend::{Read, Result};
+use crate::compression::{delta, frame};
 use crate::disk::recent_memory_bytes;
-use crate::tuning::{BASE_CACHE_BYTES, BASE_CACHE_MEMORY_DIVISOR, MAX_BASE_BYTES, ZSTD_LEVEL};
+use crate::tuning::{BASE_CACHE_BYTES, BASE_CACHE_MEMORY_DIVISOR, MAX_BASE_BYTES};
 use crate::varint;
 
 /// The id of a base, which is a value that deltas refer to. Ids start at 1.
@@ -32,6 +33,8 @@ pub(super) type BaseId = u64;
 
 /// The first byte of the keys of bases.
 const PREFIX: u8 = 100;
+/// The first byte of the content of an uncompressed base. No zstd frame begins with it.
+const PLAIN: u8 = 0;
 const MAX_ANCESTORS: u8 = 4;
 /// A base is tried only if it is at most this many times as long as the value, because computing a
 /// delta indexes the whole base.
@@ -42,21 +45,23 @@ const SHARD_BYTES: usize = 2 * MAX_BASE_BYTES;
 /// The memory of a cached base besides its bytes.
 const CACHED_OVERHEAD_BYTES: u64 = 128;
 
-thread_local! {
-    static COMPRESSOR: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
-    static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
+/// The fields of a stored base that precede its frame.
+#[derive(Clone, Copy)]
+pub(super) struct BaseHeader {
+    pub(super) id: BaseId,
+    length: usize,
+    /// The crc32c of the decoded base.
+    pub(super) checksum: u32,
+    /// The stored bytes of the base. In a decoded base, they include those of its ancestors.
+    pub(super) stored_bytes: usize,
 }
 
 /// A decoded base: a value that deltas refer to.
 #[derive(Clone)]
 pub(super) struct Base {
-    pub(super) id: BaseId,
-    pub(super) bytes: Arc<[u8]>,
-    /// The crc32c of the decoded base.
-    pub(super) checksum: u32,
+    pub(super) header: BaseHeader,
+    pub(super) bytes: Bytes,
     ancestors: u8,
-    /// The stored bytes of this base and its ancestors.
-    chain_bytes: usize,
 }
 
 pub(super) fn key_of(id: BaseId) -> [u8; 9] {
@@ -75,71 +80,92 @@ pub(super) fn parent_of(mut stored: &[u8]) -> Option<BaseId> {
     varint::take(&mut stored)
 }
 
-impl Base {
-    /// Builds a base from `value`, without an id yet, and returns it with its stored form. `parent`
-    /// is the parent base and the delta from that base to `value`. Returns `None` if zstd fails.
-    pub(super) fn draft(value: &[u8], parent: Option<(&Self, &[u8])>) -> Option<(Self, Vec<u8>)> {
-        let checksum = crc32c::crc32c(value);
-        let content = parent.map_or(value, |(_, delta)| delta);
-        let mut frame = Vec::with_capacity(compress_bound(content.len()));
-        let packed = COMPRESSOR.with_borrow_mut(|it| it.compress(&mut frame, content, ZSTD_LEVEL));
-        packed.ok()?;
-        let mut stored = Vec::new();
-        varint::put(&mut stored, parent.map_or(0, |(parent, _)| parent.id));
-        varint::put(&mut stored, value.len() as u64);
+impl BaseHeader {
+    /// Returns the header and the stored form of the new base `bytes`, which `frame` holds.
+    pub(super) fn encode(id: BaseId, bytes: &[u8], frame: &[u8]) -> (Self, Vec<u8>) {
+        let checksum = crc32c::crc32c(bytes);
+        let no_parent = 0;
+        let mut stored = Vec::with_capacity(2 * size_of::<u64>() + frame.len());
+        varint::put(&mut stored, no_parent);
+        varint::put(&mut stored, bytes.len() as u64);
         stored.extend_from_slice(&checksum.to_le_bytes());
-        stored.extend_from_slice(&frame);
-        let parent = parent.map(|(parent, _)| parent);
-        Some((Self::of(0, value, checksum, stored.len(), parent), stored))
-    }
-
-    fn of(
-        id: BaseId,
-        bytes: &[u8],
-        checksum: u32,
-        stored_bytes: usize,
-        parent: Option<&Self>,
-    ) -> Self {
-        Self {
+        stored.extend_from_slice(frame);
+        let header = Self {
             id,
-            bytes: bytes.into(),
+            length: bytes.len(),
             checksum,
-            ancestors: parent.map_or(0, |parent| parent.ancestors + 1),
-            chain_bytes: stored_bytes + parent.map_or(0, |parent| parent.chain_bytes),
-        }
+            stored_bytes: stored.len(),
+        };
+        (header, stored)
     }
 
-    /// Returns whether this base may be the parent of a new base of `length` bytes, whose delta
-    /// from this base is `delta`. The child keeps all its ancestors alive, so the whole chain must
-    /// be shorter than the uncompressed child.
-    pub(super) fn may_be_parent(&self, length: usize, delta: &[u8]) -> bool {
-        self.ancestors < MAX_ANCESTORS && self.chain_bytes + delta.len() < length
+    /// Returns the header of the uncompressed base `bytes`, and the bytes that are stored before them.
+    pub(super) fn encode_plain(id: BaseId, bytes: &[u8]) -> (Self, Vec<u8>) {
+        let (mut header, head) = Self::encode(id, bytes, &[PLAIN]);
+        header.stored_bytes += bytes.len();
+        (header, head)
+    }
+
+    /// Reads the header from the first bytes of a base of `stored_bytes`. Returns it with the rest.
+    pub(super) fn decode(
+        id: BaseId,
+        mut beginning: &[u8],
+        stored_bytes: usize,
+    ) -> Option<(Self, &[u8])> {
+        varint::take(&mut beginning)?;
+        let (length, rest) = form::split_length(beginning)?;
+        let (checksum, frame) = rest.split_first_chunk()?;
+        let header = Self {
+            id,
+            length,
+            checksum: u32::from_le_bytes(*checksum),
+            stored_bytes,
+        };
+        Some((header, frame))
     }
 
     /// Returns whether a value of `length` bytes may be stored as a delta from this base. The value
-    /// may become the base's only user, so the base and its ancestors must not be much larger than
-    /// the value.
+    /// may become the base's only user, so the base must not be much larger than the value.
     pub(super) fn may_serve(&self, length: usize) -> bool {
-        self.bytes.len() <= MAX_LENGTH_FACTOR * length && self.chain_bytes <= length + length / 4
+        self.length <= MAX_LENGTH_FACTOR * length && self.stored_bytes <= length + length / 4
+    }
+}
+
+impl Base {
+    pub(super) fn new(header: BaseHeader, bytes: Bytes) -> Self {
+        Self {
+            header,
+            bytes,
+            ancestors: 0,
+        }
     }
 
-    /// Decodes a stored base. Returns `None` if `stored` is invalid. A buffer of the base's length
-    /// also fits its delta from the parent, which is never longer.
-    fn decode(id: BaseId, mut stored: &[u8], parent: Option<&Self>) -> Option<Self> {
-        let stored_bytes = stored.len();
-        varint::take(&mut stored)?;
-        let (length, rest) = form::split_length(stored)?;
-        let (checksum, frame) = rest.split_first_chunk()?;
-        let mut bytes = Vec::with_capacity(length);
-        let unpacked = DECOMPRESSOR.with_borrow_mut(|it| it.decompress(&mut bytes, frame));
-        unpacked.ok()?;
+    /// Decodes a stored base, and returns whether it was compressed. Returns `None` if `stored` is
+    /// invalid. A delta from the parent is never longer than the base.
+    fn decode(id: BaseId, stored: Cow<'_, [u8]>, parent: Option<&Self>) -> Option<(Self, bool)> {
+        let (mut header, content) = BaseHeader::decode(id, &stored, stored.len())?;
+        let is_compressed = content.first() != Some(&PLAIN);
+        let mut bytes = if is_compressed {
+            let mut bytes = Vec::new();
+            frame::unpack(content, header.length, &mut bytes)?;
+            Bytes::from(bytes)
+        } else {
+            let start = stored.len() - content.len() + 1;
+            Bytes::from(stored.into_owned()).slice(start..)
+        };
         if let Some(parent) = parent {
-            let delta = std::mem::take(&mut bytes);
-            delta::apply(&parent.bytes, &delta, length, &mut bytes)?;
+            let mut child = Vec::new();
+            delta::apply(&parent.bytes, &bytes, header.length, &mut child)?;
+            bytes = child.into();
+            header.stored_bytes += parent.header.stored_bytes;
         }
-        let checksum = u32::from_le_bytes(*checksum);
-        let is_intact = bytes.len() == length && crc32c::crc32c(&bytes) == checksum;
-        is_intact.then(|| Self::of(id, &bytes, checksum, stored_bytes, parent))
+        let is_intact = bytes.len() == header.length && crc32c::crc32c(&bytes) == header.checksum;
+        let base = Self {
+            header,
+            bytes,
+            ancestors: parent.map_or(0, |parent| parent.ancestors + 1),
+        };
+        is_intact.then_some((base, is_compressed))
     }
 }
 
@@ -195,20 +221,18 @@ impl BaseCache {
             }
             _ => return Err(invalid()),
         };
-        let base = Base::decode(id, &stored, parent.as_ref());
-        let base = base.filter(|it| it.ancestors <= MAX_ANCESTORS);
-        let base = base.ok_or_else(invalid)?;
-        self.insert(base.clone());
+        let decoded = Base::decode(id, stored, parent.as_ref());
+        let decoded = decoded.filter(|(it, _)| it.ancestors <= MAX_ANCESTORS);
+        let (base, was_compressed) = decoded.ok_or_else(invalid)?;
+        // The page cache holds an uncompressed base already.
+        if was_compressed {
+            self.insert(base.clone());
+        }
         Ok(base)
     }
 
-    /// Returns a base if it is in the cache. That does not count as a use, so it changes no later eviction.
-    pub(super) fn peek(&self, id: BaseId) -> Option<Base> {
-        self.0.peek(&id)
-    }
-
     pub(super) fn insert(&self, base: Base) {
-        self.0.insert(base.id, base);
+        self.0.insert(base.header.id, base);
     }
 
     pub(super) fn remove(&self, id: BaseId) {

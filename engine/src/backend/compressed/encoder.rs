@@ -1,27 +1,22 @@
 //! Chooses a base for a value, or makes the value a new base.
 //!
-//! A [`Search`] tries the base of the value that is replaced, and then bases with similar content.
-//! The first short delta wins. Otherwise the value becomes a new base, and the base that gave the
-//! shortest delta may become its parent.
-//!
-//! A search changes nothing, so any thread can run it. The [`Encoder`] completes it, and acts on its result.
-
-use std::cell::RefCell;
+//! The encoder tries the base of the value that is replaced, and then bases with similar content.
+//! The first short delta wins. Otherwise the value becomes a new base.
 
 use super::PEEKED_BYTES;
 use super::bases::{Base, BaseId};
-use super::delta::{self, Differ};
 use super::similarity::{Index, Sketch};
-use crate::compression::Backoff;
+use crate::compression::{Backoff, delta, frame};
 use crate::tuning::{
-    DELTA_PERCENT, FIRST_VERSION_SLACK_BYTES, MAX_COMPRESSED_PERCENT, MIN_DELTA_BYTES,
-    SIMILAR_BASES, UPDATE_SLACK_BYTES,
+    DELTA_PERCENT, DELTA_SLACK_BYTES, MAX_COMPRESSED_PERCENT, MIN_DELTA_BYTES, SIMILAR_BASES,
 };
 
 const _: () = assert!(PEEKED_BYTES < MIN_DELTA_BYTES);
 
-thread_local! {
-    static DIFFER: RefCell<Differ> = RefCell::default();
+/// Returns the length up to which a delta is better than a new base, for a value of `length` bytes
+/// whose first `head` bytes are a literal.
+pub(super) fn short_delta_bytes(length: usize, head: usize) -> usize {
+    head + DELTA_SLACK_BYTES + length * DELTA_PERCENT / 100
 }
 
 /// A value that is to be stored. It has at least [`MIN_DELTA_BYTES`].
@@ -31,98 +26,34 @@ pub(super) struct Request<'v> {
     pub(super) head: usize,
     /// The base of the key's old value, which this value replaces.
     pub(super) former: Option<BaseId>,
+    /// A zstd frame that came with the value, and the offset in the value from which it holds it.
+    pub(super) frame: Option<(&'v [u8], usize)>,
+}
+
+/// The way in which a value is to be stored.
+pub(super) enum Choice {
+    /// As a delta from a base that the store has.
+    Delta(Base, Vec<u8>),
+    /// As a new base, with this zstd frame of the value from `start` on.
+    NewBase { frame: Vec<u8>, start: usize },
 }
 
 impl Request<'_> {
-    /// Returns the length up to which a delta is better than a new base.
-    fn short_delta_bytes(&self) -> usize {
-        let slack = match self.former {
-            Some(_) => UPDATE_SLACK_BYTES,
-            None => FIRST_VERSION_SLACK_BYTES,
+    fn try_base(&self, base: Base) -> Option<Choice> {
+        if !base.header.may_serve(self.value.len()) {
+            return None;
+        }
+        let limit = short_delta_bytes(self.value.len(), self.head);
+        let delta = delta::diff(&base.bytes, self.value, self.head, limit)?;
+        Some(Choice::Delta(base, delta))
+    }
+
+    pub(super) fn as_base(&self) -> Option<Choice> {
+        let (frame, start) = match self.frame {
+            Some((frame, start)) => (frame.to_vec(), start),
+            None => (frame::pack(self.value)?, 0),
         };
-        self.head + slack + self.value.len() * DELTA_PERCENT / 100
-    }
-}
-
-/// The base and the delta that were chosen for a value.
-pub(super) struct Choice {
-    pub(super) base: Base,
-    /// The delta from that base to the value.
-    pub(super) delta: Vec<u8>,
-    /// The stored form of the base, if it is new.
-    pub(super) to_store: Option<Vec<u8>>,
-}
-
-/// The search for the base of one value. A second run repeats none of the work of the first.
-#[derive(Default)]
-pub(super) struct Search {
-    tried: Vec<BaseId>,
-    /// The base with the shortest delta so far, and that delta.
-    best: Option<(Base, Vec<u8>)>,
-    sketch: Option<Sketch>,
-    /// The value as a base without an id, and its stored form. Its parent, if it has one, is the best base.
-    draft: Option<(Base, Vec<u8>)>,
-}
-
-impl Search {
-    /// Tries bases until one gives a short delta, and otherwise drafts a new base. `find` returns
-    /// the base with a given id, if it is available.
-    pub(super) fn run(
-        &mut self,
-        request: &Request<'_>,
-        index: &Index,
-        find: &impl Fn(BaseId) -> Option<Base>,
-    ) {
-        self.try_bases(request.former.into_iter(), request, find);
-        if self.is_done(request) {
-            return;
-        }
-        let sketch = || Sketch::of(&request.value[PEEKED_BYTES..]);
-        let similar = index.bases_like(self.sketch.get_or_insert_with(sketch));
-        self.try_bases(similar.take(SIMILAR_BASES), request, find);
-        if !self.is_done(request) && self.draft.is_none() {
-            let length = request.value.len();
-            let best = self.best.as_ref().map(|(base, delta)| (base, &delta[..]));
-            let parent = best.filter(|(base, delta)| base.may_be_parent(length, delta));
-            self.draft = Base::draft(request.value, parent);
-        }
-    }
-
-    /// Returns whether the best delta is so short that a new base is not worthwhile.
-    fn is_done(&self, request: &Request<'_>) -> bool {
-        let is_short = |(_, delta): &(Base, Vec<u8>)| delta.len() <= request.short_delta_bytes();
-        self.best.as_ref().is_some_and(is_short)
-    }
-
-    fn try_bases(
-        &mut self,
-        ids: impl Iterator<Item = BaseId>,
-        request: &Request<'_>,
-        find: &impl Fn(BaseId) -> Option<Base>,
-    ) {
-        for id in ids {
-            if !self.is_done(request)
-                && !self.tried.contains(&id)
-                && let Some(base) = find(id)
-            {
-                self.tried.push(id);
-                self.try_base(base, request);
-            }
-        }
-    }
-
-    fn try_base(&mut self, base: Base, request: &Request<'_>) {
-        let Request { value, head, .. } = *request;
-        if !base.may_serve(value.len()) {
-            return;
-        }
-        let best = self.best.as_ref();
-        let limit = best.map_or(value.len() / 2, |(_, delta)| delta.len());
-        let diff = |differ: &mut Differ| differ.diff(&base.bytes, value, head, limit);
-        if let Some(delta) = DIFFER.with_borrow_mut(diff) {
-            self.best = Some((base, delta));
-            self.draft = None;
-        }
+        Some(Choice::NewBase { frame, start })
     }
 }
 
@@ -130,59 +61,45 @@ impl Search {
 /// for correctness.
 #[derive(Default)]
 pub(super) struct Encoder {
-    pub(super) index: Index,
+    index: Index,
     backoff: Backoff,
 }
 
 impl Encoder {
-    /// Completes `search`, which may have begun on another thread. Returns `None` if the value
-    /// should not be stored as a delta. `find` returns a base if the store still has it. A new base
-    /// gets `new_id`.
+    /// Returns `None` if the value should not be stored as a delta. `find` returns a base if the
+    /// store still has it. A new base gets `new_id`.
     pub(super) fn encode(
         &mut self,
         request: &Request<'_>,
-        mut search: Search,
         new_id: BaseId,
         find: impl Fn(BaseId) -> Option<Base>,
     ) -> Option<Choice> {
-        if request.former.is_none() && search.sketch.is_none() && self.backoff.skips() {
+        let try_base = |id| request.try_base(find(id)?);
+        let former = request.former;
+        if let Some(choice) = former.and_then(try_base) {
+            return Some(choice);
+        }
+        if former.is_none() && request.frame.is_none() && self.backoff.skips() {
             return None;
         }
-        let is_gone = |(base, _): &(Base, Vec<u8>)| find(base.id).is_none();
-        if search.best.as_ref().is_some_and(is_gone) {
-            search = Search::default();
-        }
-        search.run(request, &self.index, &find);
-        let was_sketched = search.sketch.is_some();
-        let choice = self.choose(request, search, new_id);
-        if was_sketched {
-            self.backoff.note(choice.is_some());
-        }
+        let sketch = Sketch::of(&request.value[PEEKED_BYTES..]);
+        let similar = (self.index.bases_like(&sketch)).filter(|id| Some(*id) != former);
+        let choice = similar.take(SIMILAR_BASES).find_map(try_base);
+        let choice = choice.or_else(|| self.new_base(request, &sketch, new_id));
+        self.backoff.note(choice.is_some());
         choice
     }
 
-    fn choose(&mut self, request: &Request<'_>, search: Search, new_id: BaseId) -> Option<Choice> {
-        if search.is_done(request) {
-            let (base, delta) = search.best?;
-            return Some(Choice {
-                base,
-                delta,
-                to_store: None,
-            });
-        }
-        let sketch = search.sketch?;
-        let (mut base, stored) = search.draft?;
-        let has_sibling = search.best.is_some() || self.index.has_rejected_sibling(&sketch);
-        if !has_sibling && stored.len() > request.value.len() * MAX_COMPRESSED_PERCENT / 100 {
-            self.index.add_rejected(&sketch);
+    /// Makes the value a base, unless it neither compresses nor resembles another value.
+    fn new_base(&mut self, request: &Request<'_>, sketch: &Sketch, id: BaseId) -> Option<Choice> {
+        let choice = request.as_base()?;
+        let most = request.value.len() * MAX_COMPRESSED_PERCENT / 100;
+        let compresses = matches!(&choice, Choice::NewBase { frame, .. } if frame.len() <= most);
+        if !compresses && !self.index.has_sibling(sketch) {
+            self.index.add_rejected(sketch);
             return None;
         }
-        base.id = new_id;
-        self.index.add(&sketch, new_id);
-        Some(Choice {
-            base,
-            delta: delta::identity(request.value, request.head),
-            to_store: Some(stored),
-        })
+        self.index.add(sketch, id);
+        Some(choice)
     }
 }

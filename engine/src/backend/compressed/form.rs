@@ -6,15 +6,16 @@
 //! | 128 | the length of the value, then an LZ4 block of it |
 //! | 129 | the value itself follows; its first byte is 128 or more |
 //! | 130 | a length `n` (u16), `n` bytes of the value, then the stored form of the rest |
-//! | 131 | the length of the value, the id of a base, a checksum (u32), then a [delta](super::delta) from that base |
+//! | 131 | the length of the value, the id of a base, a checksum (u32), then a [`delta`] from that base |
 //!
 //! Numbers without a width are LEB128. The checksum is the crc32c of the base, continued over the delta. So a
 //! wrong base is noticed like a damaged delta.
 //!
 //! Invariant: the compressed part of a stored value decodes to at most [`MAX_PLAIN_BYTES`].
 
-use super::bases::{Base, BaseId};
-use super::{MAX_PLAIN_BYTES, MIN_PLAIN_BYTES, delta};
+use super::bases::{Base, BaseHeader, BaseId};
+use super::{MAX_PLAIN_BYTES, MIN_PLAIN_BYTES};
+use crate::compression::delta;
 use crate::varint;
 
 const LZ4: u8 = 128;
@@ -80,6 +81,14 @@ pub(super) fn parse(mut stored: &[u8], mut visit: impl FnMut(&[u8])) -> Option<B
     }
 }
 
+/// Returns a stored value if it is a delta without a head.
+pub(super) fn delta_without_head(stored: &[u8]) -> Option<Delta<'_>> {
+    match (stored.first(), parse(stored, |_| ())) {
+        (Some(&DELTA), Some(Body::Delta(delta))) => Some(delta),
+        _ => None,
+    }
+}
+
 /// Reads the length field at the start of `bytes`. Returns the length and the remaining bytes.
 pub(super) fn split_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let mut rest = bytes;
@@ -121,7 +130,7 @@ pub(super) fn unpack_lz4(block: &[u8], length: usize, out: &mut Vec<u8>) -> Opti
 
 /// Returns `prefix` followed by the stored form of `delta`, which turns `base` into a value of
 /// `length` bytes.
-pub(super) fn of_delta(prefix: &[u8], length: usize, base: &Base, delta: &[u8]) -> Vec<u8> {
+pub(super) fn of_delta(prefix: &[u8], length: usize, base: &BaseHeader, delta: &[u8]) -> Vec<u8> {
     let most_before = 1 + MAX_LENGTH_BYTES + 10 + size_of::<u32>();
     let mut out = Vec::with_capacity(prefix.len() + most_before + delta.len());
     out.extend_from_slice(prefix);
@@ -134,9 +143,14 @@ pub(super) fn of_delta(prefix: &[u8], length: usize, base: &Base, delta: &[u8]) 
 }
 
 impl Delta<'_> {
-    /// Appends the value. Fails if the delta is damaged, or was made for another base.
+    /// Returns false if the delta is damaged, or was made for another base.
+    pub(super) fn is_intact(&self, base: &BaseHeader) -> bool {
+        crc32c::crc32c_append(base.checksum, self.bytes) == self.checksum
+    }
+
+    /// Appends the value. Fails unless the delta is intact.
     pub(super) fn apply(&self, base: &Base, out: &mut Vec<u8>) -> Option<()> {
-        if crc32c::crc32c_append(base.checksum, self.bytes) != self.checksum {
+        if !self.is_intact(&base.header) {
             return None;
         }
         delta::apply(&base.bytes, self.bytes, self.length, out)

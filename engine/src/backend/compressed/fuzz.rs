@@ -2,39 +2,55 @@
 
 use std::sync::Arc;
 
-use super::{MAX_PLAIN_BYTES, OWN_TREE, bases, wrap_with_deltas};
+use super::bases::{self, BaseHeader};
+use super::{MAX_PLAIN_BYTES, OWN_TREE, PEEKED_BYTES, form, ledger, wrap_with_deltas};
 use crate::backend::memory::Memory;
 use crate::backend::{Applied, Backend, Result, TreeId};
+use crate::compression::{delta, frame};
 
 const TREE: TreeId = TreeId(1);
-/// Number of entries in the sample store: two values and their bases. The first byte of a fuzz
+/// Number of entries in the sample store: three values and their bases. The first byte of a fuzz
 /// input selects one entry.
-const PLACES: usize = 4;
+pub(super) const PLACES: usize = 6;
 
-/// Returns two values, of which the second becomes a base with the first as its parent.
-fn values() -> [Vec<u8>; 2] {
+/// Returns the values of the sample store.
+pub(super) fn values() -> [Vec<u8>; 3] {
     let lines = |count: u32, step| {
         (0..count).flat_map(move |it| format!("line {}\n", it * step).into_bytes())
     };
-    let first = Vec::from_iter(lines(200, 1));
-    let second = [&first[..], &Vec::from_iter(lines(60, 7919))].concat();
-    [first, second]
+    let first = Vec::from_iter(lines(60, 1));
+    let second = [&first[..], &Vec::from_iter(lines(20, 7919))].concat();
+    [first, second, Vec::from_iter(lines(30, 3))]
 }
 
-fn place(number: usize) -> (TreeId, Vec<u8>) {
+pub(super) fn place(number: usize) -> (TreeId, Vec<u8>) {
     match number % PLACES {
-        number @ (0 | 1) => (TREE, vec![number as u8]),
-        number => (OWN_TREE, bases::key_of(number as u64 - 1).to_vec()),
+        number @ 0..3 => (TREE, vec![number as u8]),
+        number => (OWN_TREE, bases::key_of(number as u64 - 2).to_vec()),
     }
 }
 
-/// Writes the sample values through the compression layer, and returns the underlying engine.
-fn sample() -> Result<Arc<dyn Backend>> {
+/// Returns an engine with a base of each form: a frame, a delta from that base, and a plain value.
+pub(super) fn sample() -> Result<Arc<dyn Backend>> {
+    let values = values();
+    let packed = |bytes: &[u8]| frame::pack(bytes).unwrap_or_default();
+    let first = BaseHeader::encode(1, &values[0], &packed(&values[0]));
+    let change = delta::diff(&values[0], &values[1], 0, usize::MAX).unwrap_or_default();
+    let mut child = BaseHeader::encode(2, &values[1], &packed(&change));
+    child.1[0] = 1; // the id of its parent
+    let mut plain = BaseHeader::encode_plain(3, &values[2]);
+    plain.1.extend_from_slice(&values[2]);
     let engine = Arc::new(Memory::new());
-    let store = wrap_with_deltas(engine.clone())?;
-    let mut batch = store.begin()?;
-    for (key, value) in (0..).zip(values()) {
-        batch.put(TREE, &[key], &value)?;
+    let mut batch = engine.begin()?;
+    batch.put(OWN_TREE, ledger::KEY, &[])?;
+    for ((key, value), (base, stored)) in (0..).zip(&values).zip([first, child, plain]) {
+        let delta = delta::from_end(value, 0, PEEKED_BYTES);
+        batch.put(
+            TREE,
+            &[key],
+            &form::of_delta(&[], value.len(), &base, &delta),
+        )?;
+        batch.put(OWN_TREE, &bases::key_of(base.id), &stored)?;
     }
     batch.publish(Applied::default())?;
     Ok(engine)

@@ -12,10 +12,9 @@
 //! | module | subject |
 //! |---|---|
 //! | `form` | the bytes of a stored value |
-//! | `delta` | computes and applies a difference |
 //! | `bases` | the bytes of a base, and the cache |
 //! | `encoder`, `similarity` | choose the base of a value |
-//! | `plans` | searches the bases for many values at once, on all cores |
+//! | `composition` | stores an update that came as a delta |
 //! | `sweep`, `ledger` | remove the bases that no value needs |
 //! | `read`, `write` | a snapshot and a batch behind this layer |
 //!
@@ -36,13 +35,12 @@
 //!    only intact one, and the place of the damage does not tell which bases it has hit.
 
 mod bases;
-mod delta;
+mod composition;
 mod encoder;
 mod form;
 #[doc(hidden)]
 pub mod fuzz;
 mod ledger;
-mod plans;
 mod read;
 mod similarity;
 mod sweep;
@@ -168,6 +166,19 @@ pub fn wrap_with_deltas(backend: Arc<dyn Backend>) -> Result<Arc<dyn Backend>> {
     wrap_as(backend, Method::Delta, None)
 }
 
+/// Like [`wrap_with_deltas`], but a batch that [prefers speed](Batch::prefer_speed) searches no base,
+/// and stores a value plain unless its delta or its frame is at hand.
+///
+/// # Errors
+///
+/// Returns the engine's error if the store's compression marker cannot be read.
+pub fn wrap_with_quick_deltas(backend: Arc<dyn Backend>) -> Result<Arc<dyn Backend>> {
+    Ok(Arc::new(Engine {
+        may_hurry: true,
+        ..Engine::new(backend, Method::Delta, None)?
+    }))
+}
+
 /// Puts compression in front of `backend`, so that its [check](Backend::check) decodes all values.
 /// `has_revisions` is true for the store of a node or a `Db`, and false for that of a `Kv`.
 ///
@@ -187,17 +198,11 @@ pub(crate) fn wrap_as(
     method: Method,
     tag: Option<Tag>,
 ) -> Result<Arc<dyn Backend>> {
-    let is_marked = is_marked(&*inner.snapshot()?)?;
-    if !is_marked && method == Method::Plain && tag.is_none() {
-        return Ok(inner);
+    let engine = Engine::new(inner, method, tag)?;
+    if !engine.is_marked.load(Ordering::SeqCst) && method == Method::Plain && tag.is_none() {
+        return Ok(engine.inner);
     }
-    Ok(Arc::new(Engine {
-        inner,
-        layer: Layer::new(Codec { method, tag }),
-        is_marked: is_marked.into(),
-        writer: Mutex::default(),
-        sweeps: Mutex::default(),
-    }))
+    Ok(Arc::new(engine))
 }
 
 /// Returns whether a store may have encoded values.
@@ -324,7 +329,9 @@ struct Layer {
 #[derive(Default)]
 struct Counters {
     deltas: AtomicU64,
-    planned_deltas: AtomicU64,
+    composed_deltas: AtomicU64,
+    adopted_frames: AtomicU64,
+    promoted_values: AtomicU64,
     copied_forms: AtomicU64,
     removed_bases: AtomicU64,
 }
@@ -373,9 +380,22 @@ struct Engine {
     is_marked: AtomicBool,
     writer: Mutex<Writer>,
     sweeps: Mutex<Sweeps>,
+    /// Whether batches follow [`Batch::prefer_speed`].
+    may_hurry: bool,
 }
 
 impl Engine {
+    fn new(inner: Arc<dyn Backend>, method: Method, tag: Option<Tag>) -> Result<Self> {
+        Ok(Self {
+            is_marked: is_marked(&*inner.snapshot()?)?.into(),
+            inner,
+            layer: Layer::new(Codec { method, tag }),
+            writer: Mutex::default(),
+            sweeps: Mutex::default(),
+            may_hurry: false,
+        })
+    }
+
     fn in_front_of<T>(&self, inner: T) -> Compressed<T> {
         let layer = Arc::clone(&self.layer);
         Compressed { inner, layer }
@@ -455,7 +475,9 @@ impl Backend for Engine {
             base_bytes: ledger.base_bytes(),
             dead_base_bytes: ledger.base_bytes().min(ledger.dropped_bytes),
             deltas: counters.deltas.load(Ordering::Relaxed),
-            planned_deltas: counters.planned_deltas.load(Ordering::Relaxed),
+            composed_deltas: counters.composed_deltas.load(Ordering::Relaxed),
+            adopted_frames: counters.adopted_frames.load(Ordering::Relaxed),
+            promoted_values: counters.promoted_values.load(Ordering::Relaxed),
             copied_forms: counters.copied_forms.load(Ordering::Relaxed),
             removed_bases: counters.removed_bases.load(Ordering::Relaxed),
             ..self.inner.value_stats()

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use super::bases::{self, BaseId};
 use super::form::{self, Body, Delta};
-use super::{Codec, Layer, OWN_TREE, Tag, bounds_of_values, corrupt, delta};
+use super::{Codec, Layer, OWN_TREE, Tag, bounds_of_values, corrupt};
 use crate::backend::{
     Applied, BackendError, Bounds, Direction, MAX_TREES, Peek, PeekVisitor, Read, Result, Snapshot,
     Sums, TreeId, Visitor, break_on_error,
 };
+use crate::compression::delta;
 
 /// Maximum number of unreadable keys that the integrity check lists in its error.
 const MAX_NAMED_KEYS: usize = 20;

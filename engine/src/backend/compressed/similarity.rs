@@ -6,7 +6,7 @@
 //! documents", 1997). The index is only a hint, and lives in memory.
 
 use super::bases::BaseId;
-use super::delta::{WORD_BYTES, hash};
+use crate::compression::delta::{WORD_BYTES, hash};
 
 const LANES: usize = 16;
 /// Number of leading bytes of a value that its sketch covers. Objects of one kind differ most at
@@ -21,7 +21,7 @@ const SLOT_BITS: u32 = 16;
 
 /// The placeholder id in the similarity index for a value that was rejected as a base.
 const REJECTED: BaseId = BaseId::MAX;
-/// Number of sketch hashes that a value must share with rejected values to count as similar to
+/// Number of sketch hashes that a value must share with earlier values to count as similar to
 /// them. One or two match by chance.
 const SIBLING_LANES: usize = LANES / 4;
 
@@ -70,10 +70,10 @@ impl Index {
         self.add(sketch, REJECTED);
     }
 
-    /// Returns whether a value resembles one that was rejected as a base. If so, a shared base is
-    /// worthwhile after all.
-    pub(super) fn has_rejected_sibling(&self, sketch: &Sketch) -> bool {
-        self.hits(sketch).filter(|id| *id == REJECTED).count() >= SIBLING_LANES
+    /// Returns whether a value resembles a base, or a value that was rejected as one. If so, a shared
+    /// base is worthwhile even if it compresses badly.
+    pub(super) fn has_sibling(&self, sketch: &Sketch) -> bool {
+        self.hits(sketch).count() >= SIBLING_LANES
     }
 
     /// Returns the ids of the bases that share hashes with `sketch`, the most similar first. Some

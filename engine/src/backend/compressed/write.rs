@@ -5,19 +5,19 @@ use std::borrow::Cow;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 
-use super::bases::{self, BaseId};
-use super::encoder::{Choice, Encoder, Request, Search};
+use super::bases::{self, Base, BaseHeader, BaseId};
+use super::composition::Update;
+use super::encoder::{Choice, Encoder, Request, short_delta_bytes};
 use super::form::{self, ESCAPED};
 use super::ledger::Ledger;
-use super::plans::{Expected, Plans};
 use super::read::Compressed;
 use super::sweep::{Marks, Place};
-use super::{Engine, Method, OWN_TREE, PEEKED_BYTES, delta};
+use super::{Engine, Layer, Method, OWN_TREE, PEEKED_BYTES};
 use crate::backend::{
-    Applied, Batch, Bounds, Direction, Entry, Keep, Original, Peek, PeekVisitor, Read, Result,
-    Sums, TreeId, VacuumExtent, Visitor, put_with_copy,
+    Applied, Batch, Bounds, Direction, Encoding, Entry, Keep, Original, Peek, PeekVisitor, Read,
+    Result, Sums, TreeId, VacuumExtent, Visitor, put_with_copy,
 };
-use crate::compression::looks_random;
+use crate::compression::{delta, looks_random};
 use crate::forward::forward;
 use crate::threads::{MutexGuard, lock};
 use crate::tuning::{MAX_BASE_BYTES, MAX_SWEEP_STEP_PUTS, MIN_DELTA_BYTES, SWEEP_STEP_ENTRIES};
@@ -39,10 +39,20 @@ pub(super) struct Writer {
     /// The count of findings when `first_trusted_id` was set.
     findings: u64,
     sweep: Option<Sweep>,
-    /// The number of puts in the last announcement that could become deltas.
-    announced: usize,
-    /// The number of deltas stored since puts were last announced.
-    new_deltas: usize,
+}
+
+/// The origin of a new value.
+#[derive(Clone, Copy, Default)]
+struct Origin<'o> {
+    /// The base of the value that the new one replaces.
+    base: Option<BaseId>,
+    encoding: Option<Encoding<'o>>,
+}
+
+impl<'o> Origin<'o> {
+    fn frame(&self) -> Option<Encoding<'o>> {
+        self.encoding.filter(|it| it.former_length.is_none())
+    }
 }
 
 /// A running sweep of unused bases.
@@ -67,7 +77,8 @@ pub(super) struct CompressedBatch<'b> {
     /// The progress of the sweep, if this batch has done a step.
     place: Option<Place>,
     removed_bases: u64,
-    plans: Plans,
+    /// Whether the batch searches no base, and stores a value plain unless it came compressed.
+    is_hurried: bool,
 }
 
 impl<'b> CompressedBatch<'b> {
@@ -85,25 +96,25 @@ impl<'b> CompressedBatch<'b> {
             stored_ledger: ledger,
             place: None,
             removed_bases: 0,
-            plans: Plans::default(),
+            is_hurried: false,
         })
     }
 
-    /// Returns the stored form of the value of `key`. `former` is the base of the value that it replaces.
+    /// Returns the stored form of `value`.
     fn encode<'v>(
         &mut self,
         tree: TreeId,
-        key: &[u8],
         value: &'v [u8],
-        former: Option<BaseId>,
+        origin: Origin<'_>,
     ) -> Result<Cow<'v, [u8]>> {
         self.count_put();
         let codec = &self.engine.layer.codec;
         let compressed = match codec.method {
             _ if value.len() < MIN_DELTA_BYTES || codec.skips(tree) => None,
             Method::Plain => None,
+            Method::Delta if self.is_hurried && origin.frame().is_none() => None,
             Method::Delta if looks_random(&value[PEEKED_BYTES..]) => None,
-            Method::Delta if value.len() <= MAX_BASE_BYTES => self.as_delta(key, value, former)?,
+            Method::Delta if value.len() <= MAX_BASE_BYTES => self.as_delta(value, origin)?,
             Method::Delta | Method::Lz4 => form::lz4(codec.prefix(), value),
         };
         let escaped = || [codec.prefix(), &[ESCAPED], value].concat();
@@ -116,88 +127,193 @@ impl<'b> CompressedBatch<'b> {
         }
     }
 
-    /// Chooses the base and the delta for `value`. Continues the search that ran in advance, if the
-    /// put was announced.
-    fn choose(&mut self, key: &[u8], value: &[u8], former: Option<BaseId>) -> Option<Choice> {
-        let layer = &self.engine.layer;
-        let read = &*self.store.inner;
+    fn new_base_id(&self) -> BaseId {
         let stored_id = self.ledger.unwrap_or_default().next_id;
-        let new_id = stored_id.max(self.writer.next_id);
+        stored_id.max(self.writer.next_id)
+    }
+
+    /// Returns the lowest id of the bases that were made after the last finding of damage.
+    fn first_trusted_id(&mut self) -> BaseId {
         let findings = self.engine.findings();
         if std::mem::replace(&mut self.writer.findings, findings) != findings {
-            self.writer.first_trusted_id = new_id;
+            self.writer.first_trusted_id = self.new_base_id();
         }
-        let first_trusted_id = self.writer.first_trusted_id;
+        self.writer.first_trusted_id
+    }
+
+    /// Chooses the base for a value.
+    fn choose(&mut self, request: &Request<'_>) -> Option<Choice> {
+        let first_trusted_id = self.first_trusted_id();
+        if self.is_hurried {
+            return request.as_base();
+        }
+        let new_id = self.new_base_id();
+        let read = &*self.store.inner;
         // A removed base may still be cached, so check that the store has it. An unreadable base is
         // skipped, because it must not fail the put.
         let find = |id| {
             if id < first_trusted_id {
                 return None;
             }
-            if Some(id) != former {
+            if Some(id) != request.former {
                 read.peek(OWN_TREE, &bases::key_of(id)).ok()??;
             }
-            layer.base(read, id).ok()
+            self.engine.layer.base(read, id).ok()
         };
-        let encoder = &mut self.writer.encoder;
-        let head = layer.codec.head_bytes(value.len());
-        let Some(plan) = self.plans.take(key, value) else {
-            let request = Request {
-                value,
-                head,
-                former,
-            };
-            return encoder.encode(&request, Search::default(), new_id, find);
-        };
-        let request = Request {
-            value: &plan.value,
-            head: 0,
-            former,
-        };
-        let choice = encoder.encode(&request, plan.search, new_id, find)?;
-        let start = value.len() - plan.value.len();
-        let delta = delta::extend(&choice.delta, value, start, head)?;
-        layer
-            .counters
-            .planned_deltas
-            .fetch_add(1, Ordering::Relaxed);
-        Some(Choice { delta, ..choice })
+        let choice = self.writer.encoder.encode(request, new_id, find);
+        // The search itself may find damage, in an ancestor of the base that it then chooses.
+        choice.filter(|_| self.engine.findings() == self.writer.findings)
     }
 
     /// Returns `value` as a delta, and stores its base if that is new.
-    fn as_delta(
+    fn as_delta(&mut self, value: &[u8], origin: Origin<'_>) -> Result<Option<Vec<u8>>> {
+        let layer = &self.engine.layer;
+        let request = Request {
+            value,
+            head: layer.codec.head_bytes(value.len()),
+            former: origin.base,
+            frame: origin.frame().map(|it| (it.bytes, it.start)),
+        };
+        let (base, delta) = match self.choose(&request) {
+            None => return Ok(None),
+            Some(Choice::Delta(base, delta)) => (base.header, delta),
+            Some(Choice::NewBase { frame, start }) => {
+                let adopted = u64::from(request.frame.is_some());
+                (layer.counters.adopted_frames).fetch_add(adopted, Ordering::Relaxed);
+                let base = self.add_base(&value[start..], &frame)?;
+                (base, delta::from_end(value, start, request.head))
+            }
+        };
+        self.mark(Some(base.id));
+        layer.counters.deltas.fetch_add(1, Ordering::Relaxed);
+        let prefix = layer.codec.prefix();
+        Ok(Some(form::of_delta(prefix, value.len(), &base, &delta)))
+    }
+
+    /// Stores the new base `bytes`, which `frame` holds.
+    fn add_base(&mut self, bytes: &[u8], frame: &[u8]) -> Result<BaseHeader> {
+        let (header, stored) = BaseHeader::encode(self.new_base_id(), bytes, frame);
+        self.count_base(&header);
+        (self.store.inner).put(OWN_TREE, &bases::key_of(header.id), &stored)?;
+        if !self.is_hurried {
+            let base = Base::new(header, bytes.to_vec().into());
+            self.engine.layer.cache.insert(base);
+        }
+        Ok(header)
+    }
+
+    fn count_base(&mut self, new: &BaseHeader) {
+        self.writer.next_id = new.id + 1;
+        let ledger = self.ledger.get_or_insert_default();
+        ledger.next_id = self.writer.next_id;
+        ledger.added_bytes += new.stored_bytes as u64;
+    }
+
+    /// Puts a value that came as a delta without a search, and moves the former value. Returns false,
+    /// and changes nothing, if the result would be long or the former value has no usable form.
+    fn put_update(
         &mut self,
+        tree: TreeId,
         key: &[u8],
         value: &[u8],
-        former: Option<BaseId>,
-    ) -> Result<Option<Vec<u8>>> {
-        // The search itself may find damage, in an ancestor of the base that it then chooses.
-        let choice = self.choose(key, value, former);
-        let choice = choice.filter(|_| self.engine.findings() == self.writer.findings);
-        let Some(Choice {
-            base,
-            delta,
-            to_store,
-        }) = choice
-        else {
-            return Ok(None);
+        keep: Keep<'_>,
+        encoding: Encoding<'_>,
+    ) -> Result<bool> {
+        let Layer {
+            codec, counters, ..
+        } = &*self.engine.layer;
+        let may_move = codec.method == Method::Delta && self.can_move(tree, keep.tree);
+        let Some(head) = form::headed(keep.head).filter(|_| may_move) else {
+            return Ok(false);
         };
-        let layer = &self.engine.layer;
-        let stored = form::of_delta(layer.codec.prefix(), value.len(), &base, &delta);
-        self.mark(Some(base.id));
-        if let Some(bytes) = to_store {
-            self.writer.next_id = base.id + 1;
-            let key = bases::key_of(base.id);
-            self.store.inner.put(OWN_TREE, &key, &bytes)?;
-            self.mark(bases::parent_of(&bytes));
-            let ledger = self.ledger.get_or_insert_default();
-            ledger.next_id = self.writer.next_id;
-            ledger.added_bytes += bytes.len() as u64;
-            layer.cache.insert(base);
+        let length = encoding.start + encoding.length;
+        let mut update = Update {
+            codec,
+            header: &value[..encoding.start],
+            encoding,
+            limit: short_delta_bytes(length, codec.head_bytes(length)),
+        };
+        if self.is_hurried {
+            update.limit = update.limit.max(length / 2);
         }
-        self.writer.new_deltas += 1;
-        layer.counters.deltas.fetch_add(1, Ordering::Relaxed);
-        Ok(Some(stored))
+        let trusted = self.first_trusted_id();
+        // A whole value shows that the caller has verified the former one. After a finding of damage,
+        // its copy on the disk may still be bad.
+        let may_promote = self.is_hurried && value.len() == length && self.writer.findings == 0;
+        if !may_promote && self.examine(tree, key)?.1.is_none() {
+            return Ok(false);
+        }
+        let former = self.store.inner.get(tree, key)?.unwrap_or_default();
+        let composed = update.compose(&*self.store.inner, &former, trusted);
+        let promotion = may_promote.then(|| update.promote(&former, self.new_base_id()));
+        drop(former);
+        if let Some((base, stored)) = composed {
+            self.mark(Some(base));
+            let keep = Keep {
+                head: &head,
+                ..keep
+            };
+            self.store.inner.put_and_keep(tree, key, &stored, keep)?;
+            counters.composed_deltas.fetch_add(1, Ordering::Relaxed);
+        } else if let Some(promotion) = promotion.flatten() {
+            self.count_base(&promotion.base);
+            let base = Keep {
+                tree: OWN_TREE,
+                key: &bases::key_of(promotion.base.id),
+                head: &promotion.base_head,
+            };
+            let inner = &mut self.store.inner;
+            inner.put_and_keep(tree, key, &promotion.new, base)?;
+            inner.put_near(keep.tree, keep.key, &[head, promotion.former].concat())?;
+            counters.promoted_values.fetch_add(1, Ordering::Relaxed);
+        } else {
+            return Ok(false);
+        }
+        self.count_put();
+        counters.deltas.fetch_add(1, Ordering::Relaxed);
+        Ok(true)
+    }
+
+    /// Puts a value that drops the former one.
+    fn overwrite(
+        &mut self,
+        tree: TreeId,
+        key: &[u8],
+        value: &[u8],
+        encoding: Option<Encoding<'_>>,
+    ) -> Result<()> {
+        let origin = Origin {
+            base: self.drop_value(tree, key),
+            encoding,
+        };
+        let stored = self.encode(tree, value, origin)?;
+        self.store.inner.put(tree, key, &stored)
+    }
+
+    /// Puts a value, and moves the former one without encoding it again, if both trees hold MVCC
+    /// records or changes. Otherwise copies the former value.
+    fn replace(
+        &mut self,
+        tree: TreeId,
+        key: &[u8],
+        value: &[u8],
+        keep: Keep<'_>,
+        encoding: Option<Encoding<'_>>,
+    ) -> Result<()> {
+        let (is_encoded, base) = self.examine(tree, key)?;
+        let needs_form = is_encoded || form::is_encoded(keep.head);
+        let headed = needs_form.then(|| form::headed(keep.head)).flatten();
+        if !self.can_move(tree, keep.tree) || needs_form && headed.is_none() {
+            return put_with_copy(self, tree, key, value, keep);
+        }
+        if needs_form {
+            self.ledger.get_or_insert_default();
+        }
+        self.mark(base);
+        let stored = self.encode(tree, value, Origin { base, encoding })?;
+        let head = headed.as_deref().unwrap_or(keep.head);
+        let keep = Keep { head, ..keep };
+        self.store.inner.put_and_keep(tree, key, &stored, keep)
     }
 
     /// Keeps the running sweep from removing a base.
@@ -309,13 +425,11 @@ impl Read for CompressedBatch<'_> {
 
 impl Batch for CompressedBatch<'_> {
     fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        let former = self.drop_value(tree, key);
-        let stored = self.encode(tree, key, value, former)?;
-        self.store.inner.put(tree, key, &stored)
+        self.overwrite(tree, key, value, None)
     }
 
     fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        let stored = self.encode(tree, key, value, None)?;
+        let stored = self.encode(tree, value, Origin::default())?;
         self.store.inner.put_near(tree, key, &stored)
     }
 
@@ -346,16 +460,17 @@ impl Batch for CompressedBatch<'_> {
     fn append(&mut self, tree: TreeId, entries: &[Entry<'_>]) -> Result<()> {
         let mut values = Vec::with_capacity(entries.len());
         for (key, value) in entries {
-            let former = self.drop_value(tree, key);
-            values.push(self.encode(tree, key, value, former)?);
+            let origin = Origin {
+                base: self.drop_value(tree, key),
+                ..Origin::default()
+            };
+            values.push(self.encode(tree, value, origin)?);
         }
         let keys = entries.iter().map(|(key, _)| *key);
         let stored = Vec::from_iter(keys.zip(values.iter().map(|value| &**value)));
         self.store.inner.append(tree, &stored)
     }
 
-    /// Moves the old value without re-encoding it, if both trees hold MVCC records or changes.
-    /// Otherwise copies the value.
     fn put_and_keep(
         &mut self,
         tree: TreeId,
@@ -363,20 +478,28 @@ impl Batch for CompressedBatch<'_> {
         value: &[u8],
         keep: Keep<'_>,
     ) -> Result<()> {
-        let (is_encoded, former) = self.examine(tree, key)?;
-        let needs_form = is_encoded || form::is_encoded(keep.head);
-        let headed = needs_form.then(|| form::headed(keep.head)).flatten();
-        if !self.can_move(tree, keep.tree) || needs_form && headed.is_none() {
-            return put_with_copy(self, tree, key, value, keep);
+        self.replace(tree, key, value, keep, None)
+    }
+
+    fn put_encoded(
+        &mut self,
+        tree: TreeId,
+        key: &[u8],
+        value: &[u8],
+        keep: Option<Keep<'_>>,
+        encoding: Encoding<'_>,
+    ) -> Result<bool> {
+        if let Some(keep) = keep.filter(|_| encoding.former_length.is_some())
+            && self.put_update(tree, key, value, keep, encoding)?
+        {
+            return Ok(true);
         }
-        if needs_form {
-            self.ledger.get_or_insert_default();
+        match keep {
+            _ if value.len() < encoding.start + encoding.length => return Ok(false),
+            Some(keep) => self.replace(tree, key, value, keep, Some(encoding))?,
+            None => self.overwrite(tree, key, value, Some(encoding))?,
         }
-        self.mark(former);
-        let stored = self.encode(tree, key, value, former)?;
-        let head = headed.as_deref().unwrap_or(keep.head);
-        let keep = Keep { head, ..keep };
-        self.store.inner.put_and_keep(tree, key, &stored, keep)
+        Ok(true)
     }
 
     fn delete(&mut self, tree: TreeId, key: &[u8]) -> Result<bool> {
@@ -466,32 +589,6 @@ impl Batch for CompressedBatch<'_> {
         self.store.inner.read_ahead(tree, keys, whole);
     }
 
-    fn expect_puts(&mut self, tree: TreeId, puts: &mut dyn Iterator<Item = Entry<'_>>) {
-        let new_deltas = std::mem::take(&mut self.writer.new_deltas);
-        if new_deltas == 0 {
-            return;
-        }
-        let puts = Vec::from_iter(puts.filter(|(_, value)| {
-            (MIN_DELTA_BYTES..=MAX_BASE_BYTES).contains(&value.len()) && !looks_random(value)
-        }));
-        // Skip the advance search if most of the last announced puts did not happen, as when their
-        // compares fail. Its work would be wasted.
-        if 2 * new_deltas < std::mem::replace(&mut self.writer.announced, puts.len()) {
-            return;
-        }
-        let cache = &self.engine.layer.cache;
-        let expected = puts.into_iter().filter_map(|(key, value)| {
-            let stored = self.store.inner.peek(tree, key).ok()?;
-            let former = stored.and_then(|it| Some(self.store.delta_in(tree, &it)?.base));
-            // The search threads read only the cache, so the base is loaded here.
-            if let Some(id) = former {
-                self.engine.layer.base(&*self.store.inner, id).ok()?;
-            }
-            Some(Expected { key, value, former })
-        });
-        self.plans = Plans::new(&Vec::from_iter(expected), &self.writer.encoder.index, cache);
-    }
-
     fn keeps_without_copy(&self, length: usize) -> bool {
         // A copy of a compressed value would be compressed again, and might get a second base.
         let may_be_encoded = self.ledger.is_some() && length >= MIN_DELTA_BYTES;
@@ -504,6 +601,11 @@ impl Batch for CompressedBatch<'_> {
 
     fn reserve(&mut self, bytes: usize) -> Result<()> {
         self.store.inner.reserve(bytes)
+    }
+
+    fn prefer_speed(&mut self) {
+        self.is_hurried = self.engine.may_hurry && !self.engine.inner.lacks_room();
+        self.store.inner.prefer_speed();
     }
 
     fn use_reserve(&mut self) {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use super::piece::{Flow, Order, PIECES, Piece, beyond, covering, parts};
 use crate::backend::{
-    self, Applied, BackendError, Batch, Bounds, Direction, Entry, Keep, Original, PackedEntries,
+    self, Applied, BackendError, Batch, Bounds, Direction, Encoding, Keep, Original, PackedEntries,
     Peek, PeekVisitor, Read, Snapshot, Sums, TreeId, Visitor, is_empty,
 };
 use crate::forward::forward;
@@ -415,10 +415,10 @@ impl Batch for Mask<Box<dyn Batch + '_>> {
         fn put_and_keep(&mut self, tree: TreeId, key: &[u8], value: &[u8], keep: Keep<'_>) -> backend::Result<()>;
         fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> backend::Result<()>;
         fn put_copy(&mut self, tree: TreeId, key: &[u8], value: &[u8], original: Original<'_>) -> backend::Result<()>;
+        fn put_encoded(&mut self, tree: TreeId, key: &[u8], value: &[u8], keep: Option<Keep<'_>>, encoding: Encoding<'_>) -> backend::Result<bool>;
         fn keeps_without_copy(&self, length: usize) -> bool;
         fn prefetch(&self, tree: TreeId, keys: &[&[u8]]);
         fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool);
-        fn expect_puts(&mut self, tree: TreeId, puts: &mut dyn Iterator<Item = Entry<'_>>);
         fn vacuum_step(&mut self) -> backend::Result<bool>;
     }
 }

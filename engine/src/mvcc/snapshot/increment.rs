@@ -133,7 +133,7 @@ fn encode_change(event: &EventRef<'_>, out: &mut Vec<u8>) {
 }
 
 /// Reads a change of revision `main`. A deletion has no create revision and version (`life`).
-fn decode_change(main: i64, mut input: &[u8]) -> Option<(PutRequest<'_>, Special)> {
+fn decode_change(main: i64, mut input: &[u8]) -> Option<(PutRequest<'_>, Special<'_>)> {
     let kind = *varint::take_bytes(&mut input, 1)?.first()?;
     let length = varint::take_usize(&mut input)?;
     let key = varint::take_bytes(&mut input, length).filter(|key| !key.is_empty())?;
@@ -147,7 +147,15 @@ fn decode_change(main: i64, mut input: &[u8]) -> Option<(PutRequest<'_>, Special
         put.value = input;
     }
     let action = Action::from_number(kind >> 1)?;
-    Some((put, Special { action, life }))
+    let compressed = None;
+    Some((
+        put,
+        Special {
+            action,
+            life,
+            compressed,
+        },
+    ))
 }
 
 impl SnapshotSource {

@@ -2,6 +2,7 @@
 
 mod commands;
 mod compaction;
+mod compressed_txns;
 mod deletions;
 mod engines;
 mod history;

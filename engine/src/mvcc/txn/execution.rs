@@ -1,24 +1,65 @@
 //! Executes a transaction that may write.
 
-use varve_types::{ApiError, ClusterVersion, RequestOp, ResponseOp, TxnRequest, TxnResponse};
+use varve_types::{
+    ApiError, ClusterVersion, KeyValue, PutRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+};
 
 use super::rehearsal::check_ranges;
-use super::{Path, Steps, check, check_path, next_branch, read_within};
+use super::{CompressedValues, Path, Steps, check, check_path, next_branch, read_within};
 use crate::mvcc::budget::StepBudget;
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::range::ReadAt;
 use crate::mvcc::reply::ReplyBudget;
 use crate::mvcc::write::BatchWriter;
 
+/// The compressed values of the branch that runs. Such a branch has no nested transaction.
+#[derive(Default)]
+struct CheckedValues<'a> {
+    compressed: Option<&'a CompressedValues<'a>>,
+    /// The content of each frame, by the position of its put.
+    contents: Vec<Vec<u8>>,
+}
+
+impl CheckedValues<'_> {
+    /// Runs the put at `position` of its branch.
+    fn put(
+        &self,
+        writer: &mut BatchWriter<'_>,
+        position: usize,
+        put: &PutRequest<'_>,
+        budget: &mut ReplyBudget,
+    ) -> Result<Option<KeyValue>> {
+        let Some(compressed) = self.compressed.and_then(|all| all.get(position)) else {
+            return writer.put(put, None, budget);
+        };
+        if compressed.is_delta() {
+            writer.counts.deltas += 1;
+            return writer.put(put, Some(compressed), budget);
+        }
+        writer.counts.frames += 1;
+        let value = &self.contents[position];
+        writer.put(&PutRequest { value, ..*put }, Some(compressed), budget)
+    }
+}
+
 /// Applies a transaction. If it returns an API error, nothing was written. The exception is
 /// `ReplyDropped`, for a reply in which a range was truncated.
 pub(crate) fn apply(
     writer: &mut BatchWriter<'_>,
     txn: &TxnRequest<'_>,
+    compressed: &CompressedValues<'_>,
     budget: &mut ReplyBudget,
 ) -> Result<TxnResponse> {
     let path = Path::choose(&*writer.batch, &writer.state, txn)?;
+    let mut values = CheckedValues::default();
     let mut growth = 0;
+    if path.0[0] {
+        values.contents = compressed.check(&*writer.batch, txn)?;
+        values.compressed = Some(compressed);
+        growth = compressed.plain_bytes();
+    } else {
+        writer.counts.outdated_transactions += u64::from(compressed.plain_bytes() > 0);
+    }
     check_path(txn, &mut path.steps(), &mut |op| {
         if let RequestOp::Put(put) = op {
             growth += writer.growth(put)?;
@@ -36,7 +77,7 @@ pub(crate) fn apply(
         budget.range_reads = StepBudget::unbounded();
     }
     let response =
-        execute(writer, txn, &mut path.steps(), budget).map_err(|error| match error {
+        execute(writer, txn, &values, &mut path.steps(), budget).map_err(|error| match error {
             // The checks have passed, so rejecting the transaction at this point would leave it
             // half applied.
             MvccError::Api(error) => {
@@ -53,6 +94,7 @@ pub(crate) fn apply(
 fn execute(
     writer: &mut BatchWriter<'_>,
     txn: &TxnRequest<'_>,
+    values: &CheckedValues<'_>,
     steps: &mut Steps<'_>,
     budget: &mut ReplyBudget,
 ) -> Result<TxnResponse> {
@@ -62,10 +104,10 @@ fn execute(
     if budget.wanted {
         responses.reserve(ops.len());
     }
-    for op in ops {
+    for (position, op) in ops.iter().enumerate() {
         let response = match op {
             RequestOp::Put(put) => {
-                let prev_kv = writer.put(put, budget)?;
+                let prev_kv = values.put(writer, position, put, budget)?;
                 ResponseOp::Put(varve_types::PutResponse { prev_kv })
             }
             RequestOp::DeleteRange(delete) => {
@@ -80,7 +122,9 @@ fn execute(
                 let at = ReadAt::new(request.revision, &writer.state, writer.wrote())?;
                 ResponseOp::Range(read_within(&*writer.batch, at, request, budget)?)
             }
-            RequestOp::Txn(nested) => ResponseOp::Txn(execute(writer, nested, steps, budget)?),
+            RequestOp::Txn(nested) => {
+                ResponseOp::Txn(execute(writer, nested, values, steps, budget)?)
+            }
         };
         if budget.wanted {
             responses.push(response);

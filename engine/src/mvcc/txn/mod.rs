@@ -5,6 +5,7 @@
 //! Everything that can refuse the transaction is checked along the chosen path before the
 //! first write. Reads see the writes before them.
 
+mod compression;
 mod execution;
 mod rehearsal;
 
@@ -16,6 +17,8 @@ use varve_types::{
     RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse, in_order_key,
 };
 
+pub(super) use self::compression::CompressedValue;
+pub use self::compression::CompressedValues;
 pub(super) use self::execution::apply;
 use super::budget::StepBudget;
 use super::entries::{decode, has_metadata, key_value, peek_range, range_sums, whole_unless};

@@ -26,7 +26,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use varve_engine::mutations::{Mutation, is_on};
 use varve_engine::wal::{FIRST_MAX_PAYLOAD_BYTES, MAX_PAYLOAD_BYTES};
-use varve_types::{ApiError, ClusterVersion};
+use varve_types::{ApiError, ClusterVersion, Commands};
 
 use crate::log::entry::{self, EntryHeader};
 use crate::responder::{Proposal, Replies, Responder};
@@ -45,9 +45,15 @@ pub fn least_version_for(bytes: usize) -> ClusterVersion {
     ClusterVersion::FIRST
 }
 
+/// Returns the length that the commands of a proposal would have without compression. The work of the
+/// appliers depends on that length.
+fn plain_bytes(proposal: &Proposal) -> usize {
+    proposal.commands.len() + entry::saved_bytes(Commands::new(&proposal.commands).raw())
+}
+
 /// Returns the bytes that a pending proposal counts against the admission limits.
 pub(super) fn weight(proposal: &Proposal) -> usize {
-    proposal.commands.len() + proposal.count.max(1) as usize * COMMAND_OVERHEAD_BYTES
+    plain_bytes(proposal) + proposal.count.max(1) as usize * COMMAND_OVERHEAD_BYTES
 }
 
 /// The responders of an entry's proposals, in order. `None` stands for a proposal that was
@@ -73,6 +79,7 @@ struct WaitingProposal {
 /// The commands of a proposal that is not in an entry yet.
 struct QueuedProposal {
     commands: Bytes,
+    plain_bytes: usize,
     count: u32,
     reply_bytes: usize,
 }
@@ -148,7 +155,8 @@ impl Proposals {
 
     /// Queues a proposal, or refuses it if it is too large.
     pub(crate) fn push(&mut self, proposal: Proposal, now: u64) {
-        if proposal.commands.len() > MAX_PROPOSAL_BYTES {
+        let plain_bytes = plain_bytes(&proposal);
+        if plain_bytes > MAX_PROPOSAL_BYTES {
             return self.refuse(proposal.responder, ApiError::RequestTooLarge);
         }
         let bytes = weight(&proposal);
@@ -166,6 +174,7 @@ impl Proposals {
         });
         self.queued.push_back(QueuedProposal {
             commands: proposal.commands,
+            plain_bytes,
             count: proposal.count,
             reply_bytes: proposal.reply_bytes,
         });
@@ -186,18 +195,20 @@ impl Proposals {
     /// Packs queued proposals into an entry of about [`ENTRY_TARGET_BYTES`], and returns it.
     fn pack_queued(&mut self) -> Option<Bytes> {
         let mut bytes = 0;
+        let mut plain_bytes = 0;
         let mut replies = 0;
         let mut count = 0;
         let share = self.waiting.len().div_ceil(2).max(MIN_ENTRY_PROPOSALS);
         for queued in self.queued.iter().take(share) {
-            let with = bytes + queued.commands.len();
+            let with = plain_bytes + queued.plain_bytes;
             let with_replies = replies + queued.reply_bytes;
             let is_full = with + (count + 1) * entry::PROPOSAL_HEADER_BYTES > ENTRY_TARGET_BYTES
                 || with_replies > ENTRY_REPLY_BYTES;
             if count > 0 && is_full {
                 break;
             }
-            bytes = with;
+            bytes += queued.commands.len();
+            plain_bytes = with;
             replies = with_replies;
             count += 1;
         }

@@ -1,4 +1,3 @@
-mod plans;
 mod sweeps;
 
 use std::path::Path;
@@ -180,7 +179,7 @@ fn similar_values_that_compress_badly_alone_still_get_a_delta_base() {
 }
 
 #[test]
-fn the_chain_of_delta_bases_stays_short_however_often_a_value_is_edited() {
+fn a_value_needs_one_base_however_often_it_is_edited() {
     let bench = Bench::new(Method::Delta);
     let mut value = object(0, 0);
     for round in 0..200 {
@@ -190,21 +189,8 @@ fn the_chain_of_delta_bases_stays_short_however_often_a_value_is_edited() {
     }
     assert!(bench.bases() > 20);
     bench.vacuum();
-    assert!((1..=5).contains(&bench.bases()));
+    assert_eq!(bench.bases(), 1);
     assert_eq!(bench.reopened().get(b"key").unwrap(), value);
-}
-
-#[test]
-fn a_chain_of_delta_bases_takes_less_space_than_the_uncompressed_value() {
-    let bench = Bench::new(Method::Delta);
-    let mut value = noise(10_000, 32, 0);
-    for round in 0..12 {
-        let at = 2000 + round % 2 * 4000;
-        value[at..at + 4000].copy_from_slice(&noise(4000, 32, round as u64 + 1));
-        bench.put(b"key", &value);
-        bench.vacuum();
-        assert!((1..10_000).contains(&bench.store.value_stats().base_bytes));
-    }
 }
 
 #[test]
@@ -296,6 +282,8 @@ fn compressed_values_delta_bases_and_the_counters_of_bases_encode_to_their_golde
         [&[0, 0xd0, 0x0f], &checksum.to_le_bytes()[..]].concat()
     );
     assert_eq!(zstd::decode_all(&base[7..]).unwrap(), [7; 2000]);
+    let (_, head) = bases::BaseHeader::encode_plain(1, &[7; 2000]);
+    assert_eq!(head, [&base[..7], &[0]].concat());
     let ledger = [2, 0, base.len() as u64, 0].map(u64::to_le_bytes).concat();
     assert_eq!(bench.stored(OWN_TREE, b"compressed values"), ledger);
 }
@@ -325,20 +313,9 @@ fn an_encoded_value_with_an_invalid_length_or_header_is_rejected() {
 
 #[test]
 fn no_damage_of_a_delta_or_a_base_gives_a_wrong_value() {
-    let bench = Bench::on(Arc::new(Memory::new()), Method::Delta);
-    let value = [noise(300, 16, 1), noise(200, 16, 2)].concat();
-    bench.put(b"key", &value[..300]);
-    bench.put(b"key", &value);
-    assert_eq!(
-        bases::parent_of(&bench.stored(OWN_TREE, &bases::key_of(2))),
-        Some(1)
-    );
-    let keys = [1, 2].map(bases::key_of);
-    for (tree, key) in [
-        (NEWEST, &b"key"[..]),
-        (OWN_TREE, &keys[0]),
-        (OWN_TREE, &keys[1]),
-    ] {
+    let bench = Bench::on(fuzz::sample().unwrap(), Method::Delta);
+    for (tree, key) in (0..fuzz::PLACES).map(fuzz::place) {
+        let key = &key[..];
         let whole = bench.stored(tree, key);
         let mut damaged = Vec::from_iter((1..whole.len()).map(|end| whole[..end].to_vec()));
         // The first byte is skipped: only the engine's checksum can detect that it was changed.
@@ -348,9 +325,12 @@ fn no_damage_of_a_delta_or_a_base_gives_a_wrong_value() {
         }
         for bytes in damaged.iter().chain([&whole]) {
             change(&*bench.engine, |batch| batch.put(tree, key, bytes).unwrap());
-            match bench.reopened().get(b"key") {
-                Ok(found) => assert_eq!(found, value),
-                Err(error) => assert!(error.is_damage() && *bytes != whole, "{error}"),
+            let reopened = bench.reopened();
+            for (key, value) in (0..).zip(fuzz::values()) {
+                match reopened.get(&[key]) {
+                    Ok(found) => assert_eq!(found, value),
+                    Err(error) => assert!(error.is_damage() && *bytes != whole, "{error}"),
+                }
             }
         }
     }

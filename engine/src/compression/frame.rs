@@ -1,0 +1,29 @@
+//! Compresses one value into a zstd frame of its own.
+
+use std::cell::RefCell;
+
+use zstd::zstd_safe::{CCtx, DCtx, compress_bound};
+
+use crate::tuning::ZSTD_LEVEL;
+
+thread_local! {
+    static COMPRESSOR: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
+    static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
+}
+
+/// Returns the frame of `value`, or `None` if zstd fails.
+pub(crate) fn pack(value: &[u8]) -> Option<Vec<u8>> {
+    let mut frame = Vec::with_capacity(compress_bound(value.len()));
+    let packed = COMPRESSOR.with_borrow_mut(|it| it.compress(&mut frame, value, ZSTD_LEVEL));
+    packed.ok().map(|_| frame)
+}
+
+/// Appends the content of `frame` to `out`. Returns `None`, and appends nothing, if the frame is
+/// invalid or its content is longer than `most`.
+pub(crate) fn unpack(frame: &[u8], most: usize, out: &mut Vec<u8>) -> Option<()> {
+    let start = out.len();
+    out.resize(start + most, 0);
+    let written = DECOMPRESSOR.with_borrow_mut(|it| it.decompress(&mut out[start..], frame));
+    out.truncate(start + written.unwrap_or(0));
+    written.ok().map(drop)
+}
