@@ -250,10 +250,6 @@ pub(crate) const MAX_OWN_BATCHES: usize = 2;
 /// Maximum log entries with proposals of this member's clients that are passed to Raft in one batch.
 pub(crate) const MAX_OWN_BATCH_ENTRIES: usize = 4;
 
-/// Minimum number of voters for compressed proposals. A member cannot apply a delta if its copy of
-/// the former value is damaged, and with fewer voters it could not heal.
-pub(crate) const MIN_COMPRESSING_VOTERS: usize = 3;
-
 /// Maximum bytes of commands in an entry with several proposals, before compression.
 pub(crate) const ENTRY_TARGET_BYTES: usize = 1 << 20;
 

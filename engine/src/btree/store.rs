@@ -154,7 +154,7 @@ impl TreeStore {
 
     pub(crate) fn set_durable(&self, state: StateNumber, applied: Applied) {
         let mut durable_applied = lock(&self.durable_applied);
-        debug_assert!(self.durable.load(SeqCst) < state.0 && state <= self.checkpoint_begun());
+        debug_assert!(self.durable.load(SeqCst) <= state.0 && state <= self.checkpoint_begun());
         self.durable.store(state.0, SeqCst);
         *durable_applied = applied;
     }

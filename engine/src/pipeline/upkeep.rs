@@ -74,6 +74,8 @@ pub struct UpkeepTask<O: StoreOwner> {
     damaged_places: u64,
     /// The applied index when `damaged_places` last changed.
     damaged_at: Option<u64>,
+    /// Whether no checkpoint has succeeded since then.
+    has_new_damage: bool,
 }
 
 impl<O: StoreOwner> UpkeepTask<O> {
@@ -87,6 +89,7 @@ impl<O: StoreOwner> UpkeepTask<O> {
             is_full: false,
             damaged_places: 0,
             damaged_at: None,
+            has_new_damage: false,
         }
     }
 
@@ -96,12 +99,13 @@ impl<O: StoreOwner> UpkeepTask<O> {
         let places = self.owner.damaged_places();
         if std::mem::replace(&mut self.damaged_places, places) != places {
             self.damaged_at = Some(applied);
-            return true;
+            self.has_new_damage = true;
         }
-        self.damaged_at.is_some_and(|damaged_at| {
-            let durable = backend.durable().index;
-            durable <= damaged_at && durable < applied
-        })
+        self.has_new_damage
+            || self.damaged_at.is_some_and(|damaged_at| {
+                let durable = backend.durable().index;
+                durable <= damaged_at && durable < applied
+            })
     }
 
     fn checkpoint(&mut self, now: Instant, position: Position) -> Result<(), O::Error> {
@@ -116,6 +120,7 @@ impl<O: StoreOwner> UpkeepTask<O> {
                 let ended = now + (threads::now() - started);
                 self.checkpointer.made(now, ended, covered);
                 self.is_full = false;
+                self.has_new_damage = false;
             }
             // The last checkpoint stays valid, and the log is kept from there on.
             Err(error) if self.owner.note_if_full(&error) => {

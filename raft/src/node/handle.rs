@@ -25,7 +25,7 @@ use crate::responder::{Proposal, ReadView, Responder};
 use crate::snapshot::incoming::IncomingSnapshot;
 use crate::status::Status;
 use crate::transport::SnapshotAnnouncement;
-use crate::tuning::{MAX_QUEUED_PEER_BYTES, MIN_COMPRESSING_VOTERS};
+use crate::tuning::MAX_QUEUED_PEER_BYTES;
 
 /// A handle to a running [`Node`](crate::Node), for client connections and for the transport.
 /// Cheap to clone.
@@ -52,12 +52,12 @@ impl NodeHandle {
         self.submit(Some(client), proposal);
     }
 
-    /// Returns the result of [`View::compress`], if the cluster can take such a command.
+    /// Returns the result of [`View::compress`], if the cluster can take such a command. A member
+    /// whose copy of a former value is damaged cannot apply its delta, and must heal. So the quorum
+    /// must be able to spare a voter.
     pub fn compress(&self, txn: &TxnRequest<'_>, plain_bytes: usize) -> Option<Vec<u8>> {
-        let members = self.shared.membership.load();
-        if members.cluster_version() < ClusterVersion::SEVENTH
-            || members.voters().count() < MIN_COMPRESSING_VOTERS
-        {
+        let version = || self.shared.membership.load().cluster_version();
+        if !self.do_others_serve() || version() < ClusterVersion::SEVENTH {
             return None;
         }
         self.view().compress(txn, plain_bytes)

@@ -182,7 +182,7 @@ fn the_failure_of_one_member_or_link_fails_no_write_at_the_other_members() {
 
 #[test]
 fn faulty_links_cause_no_needless_election_and_expire_no_lease_and_resend_no_abandoned_write() {
-    let report = runs(Profile::BadLinks, 20);
+    let report = runs(Profile::BadLinks, 30);
     let least = [
         ("narrow links", 4),
         ("long message heard", 50),

@@ -200,8 +200,14 @@ fn a_keep_alive_waits_for_a_possibly_committed_lease_revocation_but_not_for_a_pu
     leader.log(&Command::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 }));
     leader.member.settle();
     let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: 1 });
-    for (command, is_renewed) in [(put(), true), (revoke, false)] {
-        leader.propose(&command);
+    let compressed = Proposal::of_encoded(opcode::COMPRESSED_TXN, &[], Responder::new(drop));
+    for (proposal, is_renewed) in [
+        (Proposal::of(&put(), Responder::new(drop)), true),
+        (compressed, true),
+        (Proposal::of(&revoke, Responder::new(drop)), false),
+    ] {
+        leader.member.step(TurnInput::Propose(None, proposal));
+        leader.member.poll();
         leader.member.settle();
         leader.renew(1);
         let mut rounds = Vec::new();

@@ -48,7 +48,7 @@ impl Default for Engine {
 
 /// How a node stores new values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Values {
+pub(crate) enum ValueForm {
     /// As deltas. A busy node searches no bases.
     Deltas,
     /// As deltas, under any load.

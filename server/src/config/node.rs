@@ -10,7 +10,7 @@ use varve_raft::InitialCluster;
 
 use super::auth::AuthToken;
 use super::called::Called;
-use super::choices::{ClusterState, Console, Disk, Engine, Values};
+use super::choices::{ClusterState, Console, Disk, Engine, ValueForm};
 use super::compaction::AutoCompaction;
 use super::discovery::Discovery;
 use super::formation::Formation;
@@ -143,18 +143,18 @@ pub struct Config {
 impl Config {
     /// Returns how new values are stored. Both `--value-compression` and the engine's setting can turn
     /// deltas off.
-    pub(crate) fn values(&self) -> Values {
+    pub(crate) fn values(&self) -> ValueForm {
         let is_off = !self.value_deltas || self.engine.deltas() == Some(false);
         match self.value_compression {
-            Compression::None if is_off => Values::Single(Compression::None),
-            Compression::None if self.value_density => Values::Dense,
-            Compression::None => Values::Deltas,
-            compression => Values::Single(compression),
+            Compression::None if is_off => ValueForm::Single(Compression::None),
+            Compression::None if self.value_density => ValueForm::Dense,
+            Compression::None => ValueForm::Deltas,
+            compression => ValueForm::Single(compression),
         }
     }
 
     pub(crate) fn stores_deltas(&self) -> bool {
-        !matches!(self.values(), Values::Single(_))
+        !matches!(self.values(), ValueForm::Single(_))
     }
 
     /// Returns the directory with all files of the member.

@@ -9,7 +9,7 @@ use varve_engine::disk::uring::UringDisk;
 use varve_engine::trace::{Recorder, TraceOptions};
 use varve_raft::StoreOpener;
 
-use crate::config::{Config, Disk, Engine, Values};
+use crate::config::{Config, Disk, Engine, ValueForm};
 
 /// The recorder of storage engine calls (`--engine-trace`). It is static so that it survives when a damaged
 /// node restarts within the process.
@@ -53,8 +53,8 @@ impl Storage {
     /// settings say so.
     pub fn opener(&self, engine: Engine, compression: Compression) -> StoreOpener {
         let values = match engine.deltas() {
-            Some(true) => Values::Dense,
-            _ => Values::Single(compression),
+            Some(true) => ValueForm::Dense,
+            _ => ValueForm::Single(compression),
         };
         self.recording_opener(engine, values, None)
     }
@@ -64,7 +64,7 @@ impl Storage {
     pub(super) fn recording_opener(
         &self,
         engine: Engine,
-        values: Values,
+        values: ValueForm,
         trace: Option<TraceOptions>,
     ) -> StoreOpener {
         let disk = Arc::clone(&self.disk);
@@ -79,9 +79,9 @@ impl Storage {
                 store = RECORDER.record(store, trace);
             }
             match values {
-                Values::Deltas => compressed::wrap_with_quick_deltas(store),
-                Values::Dense => compressed::wrap_with_deltas(store),
-                Values::Single(compression) => compressed::wrap(store, compression),
+                ValueForm::Deltas => compressed::wrap_with_quick_deltas(store),
+                ValueForm::Dense => compressed::wrap_with_deltas(store),
+                ValueForm::Single(compression) => compressed::wrap(store, compression),
             }
         })
     }

@@ -103,11 +103,11 @@ mod tests {
             early_compaction: true,
             auto_compaction: AutoCompaction::Revisions(9),
         };
-        let golden = "early-compaction\n{\"follows\":6,\"wishes\":{\"quotaBytes\":7,\
+        let golden = "early-compaction\n{\"follows\":7,\"wishes\":{\"quotaBytes\":7,\
             \"earlyCompaction\":true,\"autoCompaction\":{\"Revisions\":9}}}\n";
         assert_eq!(wishes.answer(), golden);
         for (body, follows, wishes) in [
-            (golden, 6, Some(wishes)),
+            (golden, 7, Some(wishes)),
             ("{\"follows\":5,\"more\":1}", 5, None),
             ("early-compaction", 2, None),
             ("404 page not found\n", 1, None),

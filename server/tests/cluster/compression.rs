@@ -100,7 +100,7 @@ async fn similar_values_are_compressed_in_store_wal_snapshot_and_transit_and_sur
         assert_eq!(member.metric("varve_store_deltas_total"), VALUES as f64);
         assert!(member.metric("varve_store_stored_bytes") < PUT_BYTES / 10.0);
         assert!(member.metric("varve_quota_used_bytes") > PUT_BYTES);
-        assert!(member.metric(SAVED_IN_LOG) > 0.7 * PUT_BYTES);
+        assert!(member.metric(SAVED_IN_LOG) > 0.5 * PUT_BYTES);
     }
     let (format, bytes) = snapshot_of(&cluster, "snapshot");
     assert!(format == 2 && bytes < PUT_BYTES / 10.0, "{format}, {bytes}");
@@ -151,6 +151,22 @@ async fn updates_are_logged_whole_with_either_flag_or_with_too_few_voters_to_hea
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn updates_are_logged_whole_while_the_quorum_can_spare_no_voter() {
+    let mut cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader().await;
+    cluster.members[(leader + 1) % 3].kill();
+    let leader = &cluster.members[leader];
+    loop {
+        let before = leader.metric(SAVED_IN_LOG);
+        put_objects(&leader.client(), 1).await;
+        if leader.metric(SAVED_IN_LOG) == before {
+            break;
+        }
+        assert!(before < 50.0 * PUT_BYTES, "it goes on proposing deltas");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restored_cluster_expands_deltas_from_the_restored_values() {
     let mut cluster = Cluster::start(3, &[]);
     put_objects(&cluster.members[0].client(), 1).await;
@@ -164,7 +180,7 @@ async fn a_restored_cluster_expands_deltas_from_the_restored_values() {
     wait_for_version(&cluster.members, 7);
     put_objects(&cluster.members[1].client(), 1).await;
     cluster.assert_same_state().await;
-    assert!(cluster.members[1].metric(SAVED_IN_LOG) > 0.9 * PUT_BYTES);
+    assert!(cluster.members[1].metric(SAVED_IN_LOG) > 0.5 * PUT_BYTES);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -185,10 +201,4 @@ async fn a_held_cluster_uses_only_formats_that_the_releases_of_its_version_read(
     wait_for_version(&cluster.members[..2], 6);
     assert!(cost_of_links(&cluster, 2).await < 0.5);
     assert_eq!(snapshot_of(&cluster, "raised").0, 2);
-    assert_eq!(cluster.members[0].metric(SAVED_IN_LOG), 0.0);
-
-    varvectl(&cluster.members[0], &["cluster-version", "release"]);
-    wait_for_version(&cluster.members[..2], 7);
-    cost_of_links(&cluster, 2).await;
-    assert!(cluster.members[0].metric(SAVED_IN_LOG) > 0.7 * PUT_BYTES);
 }

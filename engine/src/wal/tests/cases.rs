@@ -345,7 +345,7 @@ fn a_raised_format_version_survives_a_crash_and_carries_over_to_new_segments() {
     assert!(!wal.raise_format().unwrap());
     commit(&mut wal, &[&[7; SEGMENT_BYTES as usize]]);
     let header = segment::read_header(&*file(&disk, &segment(2))).unwrap();
-    assert_eq!(header.unwrap().version, 5);
+    assert_eq!(header.unwrap().version, 6);
 }
 
 #[test]
@@ -383,9 +383,9 @@ fn a_log_with_an_unsupported_older_format_is_rejected() {
 
 #[test]
 fn a_log_with_a_newer_format_is_rejected() {
-    let message = refused(&with_version(6), IDENTITY, Case::NewerVersion);
+    let message = refused(&with_version(7), IDENTITY, Case::NewerVersion);
     assert!(
-        message.contains("format 6 is newer than this program's 5"),
+        message.contains("format 7 is newer than this program's 6"),
         "{message}"
     );
 }

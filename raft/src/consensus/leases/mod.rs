@@ -462,7 +462,11 @@ fn only_writes_keys(raft: &RaftNode, index: u64) -> bool {
     let is_of_keys = |(opcode, _)| {
         matches!(
             opcode,
-            opcode::PUT | opcode::TXN | opcode::DELETE_RANGE | opcode::COMPACTION
+            opcode::PUT
+                | opcode::TXN
+                | opcode::COMPRESSED_TXN
+                | opcode::DELETE_RANGE
+                | opcode::COMPACTION
         )
     };
     commands_after(raft, index).is_some_and(|mut commands| commands.all(is_of_keys))

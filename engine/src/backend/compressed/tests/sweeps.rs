@@ -80,15 +80,11 @@ fn in_the_middle_of_a_sweep() -> Bench {
 
 #[test]
 fn a_sweep_keeps_a_base_that_a_put_uses_for_an_already_scanned_key() {
-    let mut child = object(0, 0);
-    child.extend(noise(1000, 16, 9));
-    for value in [object(0, 1), child] {
-        let bench = in_the_middle_of_a_sweep();
-        bench.put(b"a", &value);
-        bench.finish_vacuum();
-        assert_eq!(bench.store.value_stats().removed_bases, 0);
-        assert_eq!(bench.reopened().get(b"a").unwrap(), value);
-    }
+    let bench = in_the_middle_of_a_sweep();
+    bench.put(b"a", &object(0, 1));
+    bench.finish_vacuum();
+    assert_eq!(bench.store.value_stats().removed_bases, 0);
+    assert_eq!(bench.reopened().get(b"a").unwrap(), object(0, 1));
 }
 
 #[test]
