@@ -304,8 +304,15 @@ pub(crate) const SIMILAR_BASES: usize = 2;
 /// saving is not worth the time.
 pub(crate) const MAX_COMPRESSED_PERCENT: usize = 67;
 
+/// A delta base is stored a second time once more keys than this share it. So damage to one base
+/// costs at most this many keys.
+pub(crate) const MAX_UNCOPIED_KEYS: u8 = 8;
+
 /// Maximum memory for decoded delta bases in each store.
-pub(crate) const BASE_CACHE_BYTES: usize = 256 << 20;
+pub(crate) const BASE_CACHE_BYTES: usize = 24 << 20;
+
+/// Maximum memory for the delta bases that a scrub or a check decodes for itself.
+pub(crate) const SCRUB_BASE_CACHE_BYTES: usize = 4 << 20;
 
 /// Decoded delta bases take at most the memory of the machine or container divided by this.
 pub(crate) const BASE_CACHE_MEMORY_DIVISOR: u64 = 16;
@@ -344,6 +351,9 @@ pub(crate) const MAX_SWEEP_STEP_PUTS: usize = 8192;
 /// Values or bases that a step of a sweep of unused delta bases reads, besides two for each put
 /// since the step before.
 pub(crate) const SWEEP_STEP_ENTRIES: usize = 512;
+
+/// A sweep that puts a value again counts one more entry for each this many bytes.
+pub(crate) const SWEEP_ENTRY_BYTES: usize = 4096;
 
 // ---- Large deletions ----
 

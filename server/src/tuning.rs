@@ -354,9 +354,12 @@ pub(crate) const TOKEN_QUERY_INTERVAL_MIN: Duration = Duration::from_millis(250)
 /// Minimum interval between the periodic polls of the other members for recently used auth tokens.
 pub(crate) const TOKEN_SHARE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Maximum number of threads in the pool for blocking work, which is separate from the network threads.
-/// Further work is queued.
-pub(crate) const MAX_BLOCKING_THREADS: usize = 64;
+/// Maximum number of threads that stand in for network threads during a scan, and do short blocking
+/// work. Each keeps a heap of its own. Further work is queued.
+pub(crate) const MAX_BLOCKING_THREADS: usize = 12;
+
+/// Maximum number of threads that fetch values from the disk or transfer snapshots.
+pub(crate) const MAX_WAITING_THREADS: usize = 64;
 
 /// Maximum number of keys in a range scan that runs inline on a network thread, without first
 /// moving that thread's other tasks to another thread. The keys must be in memory.

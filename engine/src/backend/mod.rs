@@ -66,7 +66,7 @@ pub use traits::{Backend, Batch, Read, Snapshot};
 pub(crate) use traits::{first_key, put_with_copy};
 pub(crate) use types::{ALL_KEYS, PackedEntries, break_if, break_on_error, successor};
 pub use types::{
-    Applied, Bounds, CheckReport, Direction, Encoding, Entry, Keep, MAX_TREES, Original, Peek,
-    PeekVisitor, Stats, Sums, TreeId, VacuumExtent, ValueStats, Visitor, is_empty,
+    Applied, Bounds, CheckReport, Direction, Encoding, Entry, Header, Headers, Keep, MAX_TREES,
+    Original, Peek, PeekVisitor, Stats, Sums, TreeId, VacuumExtent, ValueStats, Visitor, is_empty,
 };
 pub use upkeep::{CheckpointPace, CheckpointReason, Upkeep};

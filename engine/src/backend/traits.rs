@@ -7,8 +7,8 @@ use std::sync::Arc;
 use super::error::Result;
 use super::scrub::{Damage, ScrubStep};
 use super::types::{
-    ALL_KEYS, Applied, Bounds, CheckReport, Direction, Encoding, Entry, Keep, MAX_TREES, Original,
-    Peek, PeekVisitor, Stats, Sums, TreeId, VacuumExtent, ValueStats, Visitor,
+    ALL_KEYS, Applied, Bounds, CheckReport, Direction, Encoding, Entry, Headers, Keep, MAX_TREES,
+    Original, Peek, PeekVisitor, Stats, Sums, TreeId, VacuumExtent, ValueStats, Visitor,
 };
 use super::upkeep::CheckpointReason;
 
@@ -245,6 +245,12 @@ pub trait Read {
         })?;
         Ok(sums)
     }
+
+    /// Returns a value that lies among damaged bytes. Only the part that [`Read::peek`] returns is
+    /// verified, so the caller needs a checksum there that covers the rest.
+    fn get_unverified(&self, _tree: TreeId, _key: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 /// A published store state. Later batches do not change it.
@@ -261,6 +267,12 @@ pub trait Snapshot: Read + Send + Sync {
     /// Reports a value that the engine has returned, but that its reader cannot decode. The engine
     /// counts it in [`Backend::damage`].
     fn note_damage(&self, _what: &str) {}
+
+    /// Returns by how many bytes the sums of all trees exceed the stored keys and values, because
+    /// [headers](Batch::keep_headers) have named other lengths.
+    fn saved_bytes(&self) -> i64 {
+        0
+    }
 }
 
 /// A write batch. Reads through the batch see its changes, and dropping the batch discards them.
@@ -357,6 +369,28 @@ pub trait Batch: Read {
         _original: Original<'_>,
     ) -> Result<()> {
         self.put_near(tree, key, value)
+    }
+
+    /// Like [`Batch::put`], for a value that ends with `length` bytes that resemble the values
+    /// of the entries `like`. A layer that compresses values tries their bases first.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Batch::put`].
+    fn put_like(
+        &mut self,
+        tree: TreeId,
+        key: &[u8],
+        value: &[u8],
+        _length: usize,
+        _like: &[(TreeId, &[u8])],
+    ) -> Result<()> {
+        self.put(tree, key, value)
+    }
+
+    /// Makes the rest of the batch store the header of each value beside its key, and count the
+    /// value with the length that the header names. Returns false if the engine cannot.
+    fn keep_headers(&mut self, _headers: Arc<dyn Headers>) -> bool {
+        false
     }
 
     /// Like [`Batch::put`], or with `keep` like [`Batch::put_and_keep`], if the engine can make use of

@@ -223,6 +223,23 @@ pub struct Original<'k> {
     pub length: usize,
 }
 
+/// Tells an engine how the values begin that a layer above it has encoded: see
+/// [`Batch::keep_headers`](super::Batch::keep_headers).
+pub trait Headers: Send + Sync + std::fmt::Debug {
+    /// Returns the header of the value `stored`, or `None` if it has none.
+    fn header(&self, tree: TreeId, key: &[u8], stored: &[u8]) -> Option<Header>;
+}
+
+/// The part of an encoded value that an engine keeps beside its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Header {
+    /// The number of leading bytes that a [peek](super::Read::peek) should return.
+    pub bytes: usize,
+    /// The length with which the value counts in [`Sums`], if not with its stored length.
+    pub plain_length: Option<u32>,
+}
+
 /// How much space a vacuum gives back to the file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VacuumExtent {
@@ -280,6 +297,9 @@ pub struct ValueStats {
     /// Number of values that [`Batch::put_copy`](super::Batch::put_copy) copied in their compressed
     /// form, without compressing them again.
     pub copied_forms: u64,
+    /// Number of bases since the store was opened that were stored a second time, because many keys
+    /// share them.
+    pub copied_bases: u64,
     /// Stored bytes of the bases of all deltas.
     pub base_bytes: u64,
     /// An estimate of the part of `base_bytes` that no value needs any more.

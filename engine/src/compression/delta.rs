@@ -350,6 +350,12 @@ pub(crate) fn head(mut delta: &[u8]) -> Option<&[u8]> {
     Some(&delta[..length.min(delta.len())])
 }
 
+/// Returns the number of bytes of `delta` that follow the first `most` bytes of its first literal.
+pub(crate) fn bytes_after_head(mut delta: &[u8], most: usize) -> Option<usize> {
+    let length = varint::take_usize(&mut delta)?;
+    delta.len().checked_sub(length.min(most))
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;

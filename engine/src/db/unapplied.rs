@@ -202,6 +202,7 @@ impl Snapshot for WithoutUnapplied<Arc<dyn Snapshot>> {
     forward! { stored:
         fn applied(&self) -> Applied;
         fn note_damage(&self, what: &str);
+        fn saved_bytes(&self) -> i64;
     }
 }
 

@@ -27,7 +27,7 @@ use varve_types::ApiError;
 use super::budget::StepBudget;
 use super::deletion::Remains;
 use super::entries::{
-    decode, decode_change, newest_change, peek_scan, revision_of, scan, whole_unless,
+    decode, decode_change, has_all_metadata, newest_change, peek_scan, revision_of, whole_unless,
 };
 use super::error::{MvccError, Result};
 use super::keys::{LogKey, Revision};
@@ -189,22 +189,25 @@ fn drop_replaced(
     let mut tombstones = Vec::new();
     let mut stripped: Vec<(LogKey, Vec<u8>)> = Vec::new();
     let mut next = end;
-    scan(
-        &*batch,
+    let read: &dyn Read = &*batch;
+    peek_scan(
+        read,
         UNDO_LOG,
         bounds,
         Direction::Forward,
-        &mut |key, bytes| {
+        &mut |key, found| {
             let revision = revision_of(key)?;
             if budget.is_spent() {
                 next = revision;
                 return Ok(ControlFlow::Break(()));
             }
+            let found = whole_unless(read, UNDO_LOG, key, found, has_all_metadata)?;
+            let bytes = &*found.bytes;
             let change = decode_change(revision, bytes)?;
             let replaced = change
                 .replaced()
                 .ok_or_else(|| MvccError::damaged(UNDO_LOG, key, "not a record"))?;
-            budget.spend(key.len() + bytes.len());
+            budget.spend(key.len() + found.length);
             // A record that was written and replaced within one revision is the value of another
             // watch event of that revision. The record is kept, and so is the tombstone that leads
             // to it.

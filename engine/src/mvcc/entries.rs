@@ -91,14 +91,35 @@ pub(super) fn whole_unless<'f>(
     Ok(Peek::whole(read.get(tree, key)?.unwrap_or_default()))
 }
 
-/// Whether the first bytes of a record hold everything but the value.
+/// Replaces `found`, the beginning of the newest record of `key`, by the whole record. Returns false,
+/// and changes nothing, if the engine finds the rest damaged.
+pub(super) fn complete_if_intact<'f>(
+    read: &'f dyn Read,
+    key: &[u8],
+    found: &mut Peek<'f>,
+) -> Result<bool> {
+    if !found.is_whole() {
+        match read.get(LATEST, key) {
+            Err(error) if error.is_damage() => return Ok(false),
+            whole => *found = Peek::whole(whole?.unwrap_or_default()),
+        }
+    }
+    Ok(true)
+}
+
+/// Whether the first bytes of a record hold its revisions and its lease.
+pub(super) fn has_fields(beginning: &[u8]) -> bool {
+    VersionRecord::decode(beginning).is_some()
+}
+
+/// Whether the first bytes of a record hold everything but the value, including its hash.
 pub(super) fn has_metadata(beginning: &[u8]) -> bool {
     VersionRecord::decode(beginning).is_some_and(|record| !record.live || record.hash.is_some())
 }
 
 /// Whether the first bytes of an UNDO_LOG entry hold everything but the value.
 pub(super) fn has_all_metadata(beginning: &[u8]) -> bool {
-    LogEntry::decode(beginning).is_some_and(|change| has_metadata(change.undo))
+    LogEntry::decode(beginning).is_some_and(|change| has_fields(change.undo))
 }
 
 /// Scans a tree with a visitor that may fail.

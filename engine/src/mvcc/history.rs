@@ -24,7 +24,7 @@ use varve_types::KeyRange;
 use super::budget::StepBudget;
 use super::deletion::unswept;
 use super::entries::{
-    decode, decode_change, has_all_metadata, has_metadata, peek, peek_scan, scan, whole_unless,
+    decode, decode_change, has_all_metadata, has_fields, peek, peek_scan, scan, whole_unless,
 };
 use super::error::{MvccError, Result};
 use super::keys::Revision;
@@ -166,7 +166,7 @@ impl Walk {
             });
         }
         peek_scan(read, LATEST, bounds, self.direction, &mut |key, found| {
-            let found = whole_unless(read, LATEST, key, found, has_metadata)?;
+            let found = whole_unless(read, LATEST, key, found, has_fields)?;
             pass(key, &found.bytes, found.length - found.bytes.len())
         })
     }

@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use varve_types::{Action, EventKind, EventRef, KeyRange, KeyValueRef, PutRequest};
 
-use super::entries::{decode, has_metadata, peek};
+use super::entries::{decode, has_fields, peek};
 use super::error::{MvccError, Result};
 use super::lease::{is_stored, split_entry};
 use super::record::{ChangeKind, LogEntry, NewVersion};
@@ -113,7 +113,7 @@ fn check(event: &EventRef<'_>, before: i64) -> std::result::Result<(), &'static 
 impl BatchWriter<'_> {
     /// Returns create revision and version of a live key.
     fn life(&self, key: &[u8]) -> Result<Option<(i64, i64)>> {
-        let Some(found) = peek(&*self.batch, LATEST, key, has_metadata)? else {
+        let Some(found) = peek(&*self.batch, LATEST, key, has_fields)? else {
             return Ok(None);
         };
         let record = decode(LATEST, key, &found.bytes)?;

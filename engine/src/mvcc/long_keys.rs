@@ -349,6 +349,7 @@ impl Snapshot for LongKeys<Arc<dyn Snapshot>> {
         fn applied(&self) -> Applied;
         fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool;
         fn note_damage(&self, what: &str);
+        fn saved_bytes(&self) -> i64;
     }
 }
 
@@ -446,6 +447,20 @@ impl Batch for LongKeys<Box<dyn Batch + '_>> {
             return self.put_near(tree, key, value);
         }
         self.stored.put_copy(tree, key, value, original)
+    }
+
+    fn put_like(
+        &mut self,
+        tree: TreeId,
+        key: &[u8],
+        value: &[u8],
+        length: usize,
+        like: &[(TreeId, &[u8])],
+    ) -> Result<()> {
+        if is_long(key) || like.iter().any(|(_, key)| is_long(key)) {
+            return self.put(tree, key, value);
+        }
+        self.stored.put_like(tree, key, value, length, like)
     }
 
     fn put_encoded(

@@ -16,7 +16,7 @@ use varve_types::{
 
 use super::LATEST;
 use super::budget::StepBudget;
-use super::entries::{decode, has_metadata, key_value, peek_range, range_sums, whole_unless};
+use super::entries::{decode, has_fields, key_value, peek_range, range_sums, whole_unless};
 use super::error::Result;
 use super::record::VersionRecord;
 use super::state::MvccState;
@@ -37,6 +37,8 @@ pub(super) struct ReplyBudget {
     pub(super) used: usize,
     /// Whether a range read was truncated because this budget ran out.
     pub(super) is_cut: bool,
+    /// Whether a value of the reply is damaged.
+    pub(super) is_damaged: bool,
 }
 
 impl ReplyBudget {
@@ -47,6 +49,7 @@ impl ReplyBudget {
             range_reads: StepBudget::of_txn(state),
             used: 0,
             is_cut: false,
+            is_damaged: false,
         }
     }
 
@@ -139,7 +142,7 @@ impl<'a> PreviousValues<'a> {
         let mut bytes = 0;
         for range in &self.ranges {
             peek_range(read, *range, &mut |key, found| {
-                let found = whole_unless(read, LATEST, key, found, has_metadata)?;
+                let found = whole_unless(read, LATEST, key, found, has_fields)?;
                 let record = decode(LATEST, key, &found.bytes)?;
                 bytes += key_value(key, &record).encoded_len() + found.length - found.bytes.len();
                 Ok(break_if(bytes > max_bytes))

@@ -61,8 +61,7 @@ impl SpaceQuery<'_> {
 
 impl View {
     /// Calls `visit` for the rows of the space usage report that `query` selects, until it returns
-    /// `Break`. A line takes O(log n) on the B+tree, unless the store has compressed values: see
-    /// [`View::live_sums`].
+    /// `Break`. A line takes O(log n) on the B+tree, like [`View::live_sums`].
     ///
     /// # Errors
     /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).

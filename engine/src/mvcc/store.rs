@@ -212,8 +212,8 @@ impl Store {
         self.added.is_large() && self.state.compaction_pending()
     }
 
-    /// Does one step of background work in a batch of its own: it prepares or completes a
-    /// large deletion, removes compacted history, or gives free space back to the file system.
+    /// Does one step of background work for each job: it prepares or completes a
+    /// large deletion, removes compacted history, and gives free space back to the file system.
     /// Returns whether there may be more to do.
     ///
     /// The caller calls it after every few batches of commands. A step removes more
@@ -231,29 +231,36 @@ impl Store {
             return Ok(true);
         }
         let is_compacting = self.compaction_pending();
-        if !is_compacting && !upkeep.is_vacuum_on(&*self.backend, now, idle) {
-            return Ok(false);
+        if is_compacting {
+            let mut compact = |budget| self.upkeep_step(|txn| txn.compact_step(budget));
+            match compact(added.doubled()) {
+                // A step copies the pages that it changes, so a small one may fit on a full disk.
+                Err(MvccError::Backend(error)) if error.is_no_space() => {
+                    return compact(CompactBudget::MIN).map(|_| true);
+                }
+                result => result?,
+            };
         }
+        // Early compaction may have new work after each batch, so the vacuum cannot wait for its end.
+        if !upkeep.is_vacuum_on(&*self.backend, now, idle) {
+            return Ok(is_compacting);
+        }
+        match self.upkeep_step(|txn| txn.vacuum_step()) {
+            Err(MvccError::Backend(error)) if is_compacting && error.is_no_space() => Ok(true),
+            more => Ok(more? || is_compacting),
+        }
+    }
+
+    /// Runs `step` in a batch of its own.
+    fn upkeep_step(
+        &mut self,
+        step: impl FnOnce(&mut WriteTxn<'_>) -> Result<bool>,
+    ) -> Result<bool> {
         let _busy = Activity::Compaction.begin();
         let as_of = self.view().applied();
-        let mut step = |budget| {
-            let mut txn = self.begin(BatchOptions::default())?;
-            let more = if is_compacting {
-                // Reports more work, because a vacuum may follow.
-                txn.compact_step(budget).map(|_| true)?
-            } else {
-                txn.vacuum_step()?
-            };
-            txn.publish(as_of).map(|_| more)
-        };
-        match step(added.doubled()) {
-            // On a full disk, retries with the smallest budget. A compaction step copies the pages
-            // that it changes, so a small step may still fit.
-            Err(MvccError::Backend(error)) if is_compacting && error.is_no_space() => {
-                step(CompactBudget::MIN)
-            }
-            result => result,
-        }
+        let mut txn = self.begin(BatchOptions::default())?;
+        let more = step(&mut txn)?;
+        txn.publish(as_of).map(|_| more)
     }
 
     /// Starts a batch of commands. Dropping the batch without publishing it undoes its
@@ -502,6 +509,7 @@ impl WriteTxn<'_> {
         let counts = &mut self.writer.counts;
         counts.transactions += u64::from(counts.steps() > steps_before + 1);
         let result = match outcome {
+            Ok(_) if budget.is_damaged => Err(ApiError::ReplyDamaged),
             Ok(response) => Ok(response),
             Err(MvccError::Api(error)) => Err(error),
             Err(error) => return Err(error),

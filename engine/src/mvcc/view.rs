@@ -312,18 +312,19 @@ impl View {
         for tree in (0..MAX_TREES as u8).map(TreeId) {
             bytes += self.snapshot.sums(tree, ALL_KEYS)?.bytes;
         }
-        Ok(bytes)
+        Ok(bytes.saturating_sub_signed(self.snapshot.saved_bytes()))
     }
 
     /// Returns number and size of the live keys of `range`, in O(log n) on the B+tree. The size is that before
-    /// compression, so a store with compressed values scans the range. [`View::count`] never does.
+    /// compression. A store with LZ4 values scans the range for it, and so does one with deltas of release 0.4.0 until
+    /// its next vacuum. [`View::count`] never does.
     ///
     /// # Errors
     /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn live_sums(&self, range: KeyRange<'_>) -> Result<LiveSums> {
         let read = self.read();
         let mut sums = range_sums(read, LATEST, range)?;
-        if sums.entries > 0 && compressed::is_marked(read)? {
+        if sums.entries > 0 && !compressed::has_plain_sums(read)? {
             sums = compressed::plain_sums(read, LATEST, range.bounds())?;
         }
         Ok(LiveSums {

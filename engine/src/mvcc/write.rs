@@ -8,8 +8,8 @@
 
 use varve_types::{Action, ApiError, ClusterVersion, KeyValue, NodePut, PutRequest};
 
-use super::deletion::{DeletionLimits, MaskedBatch, Recount, Survey};
-use super::entries::{decode, has_metadata, whole_unless};
+use super::deletion::{DeletionLimits, MaskedBatch, Recount, Survey, Victims};
+use super::entries::{complete_if_intact, decode, has_metadata, whole_unless};
 use super::error::{MvccError, Result};
 use super::events::EventCollector;
 use super::events::event_of;
@@ -23,14 +23,14 @@ use super::state::MvccState;
 use super::txn::CompressedValue;
 use super::usage::{Usage, growth_of_put};
 use super::{DEAD, LATEST, UNDO_LOG};
-use crate::backend::{Batch, Encoding, Keep, PackedEntries, Peek};
+use crate::backend::{Batch, Encoding, Keep, Peek};
 
 /// Buffers that are reused for every write.
 #[derive(Default)]
 pub(super) struct Scratch {
     pub(super) record: Vec<u8>,
     pub(super) change: Vec<u8>,
-    pub(super) deletions: PackedEntries,
+    pub(super) deletions: Victims,
 }
 
 /// The version of a key that a put replaces.
@@ -237,6 +237,11 @@ impl BatchWriter<'_> {
         self.changes > 0
     }
 
+    /// Whether the next event is kept for watchers, which need the previous value.
+    pub(super) fn is_watched(&self) -> bool {
+        self.collector.as_ref().is_some_and(EventCollector::is_open)
+    }
+
     /// Finishes the current command. Its changes, if any, become a revision. Returns the store's
     /// revision.
     pub(super) fn end_command(&mut self) -> i64 {
@@ -341,9 +346,19 @@ impl BatchWriter<'_> {
         budget: &mut ReplyBudget,
     ) -> Result<PreparedVersion<'k>> {
         let key = put.key;
-        let is_watched = self.collector.as_ref().is_some_and(EventCollector::is_open);
-        let needs_value = put.ignore_value || is_watched || put.prev_kv && budget.wanted;
-        let old = OldVersion::find(&*self.batch, key, needs_value)?;
+        let mut is_watched = self.is_watched();
+        let is_replied = put.prev_kv && budget.wanted;
+        let needs_value = put.ignore_value || is_replied && !self.as_etcd;
+        let mut old = OldVersion::find(&*self.batch, key, needs_value)?;
+        if let Some(old) = old.as_mut().filter(|_| is_watched || is_replied)
+            && !complete_if_intact(&*self.batch, key, &mut old.found)?
+        {
+            budget.is_damaged |= is_replied;
+            is_watched = false;
+            if let Some(collector) = &mut self.collector {
+                collector.skip(modified.main);
+            }
+        }
         let replaced = old.as_ref().map(|old| old.decode(key)).transpose()?;
         let current = replaced.filter(|record| record.live);
 

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use super::call::{BATCH, Call};
 use super::tape::Tape;
 use crate::backend::{
-    Applied, Backend, Batch, Bounds, Direction, Entry, Keep, Peek, PeekVisitor, Read, Result,
-    Snapshot, Sums, TreeId, Visitor,
+    Applied, Backend, Batch, Bounds, Direction, Entry, Headers, Keep, Peek, PeekVisitor, Read,
+    Result, Snapshot, Sums, TreeId, Visitor,
 };
 use crate::forward::{forward, forward_upkeep};
 
@@ -246,6 +246,10 @@ impl<T: Deref<Target: Read>, N: Notes> Read for Recorded<T, N> {
         });
         Ok(found)
     }
+
+    forward! { inner:
+        fn get_unverified(&self, tree: TreeId, key: &[u8]) -> Option<Vec<u8>>;
+    }
 }
 
 impl Snapshot for Recorded<Arc<dyn Snapshot>, SnapshotNotes> {
@@ -253,6 +257,7 @@ impl Snapshot for Recorded<Arc<dyn Snapshot>, SnapshotNotes> {
         fn applied(&self) -> Applied;
         fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool;
         fn note_damage(&self, what: &str);
+        fn saved_bytes(&self) -> i64;
     }
 }
 
@@ -327,6 +332,7 @@ impl Batch for Recorded<Box<dyn Batch + '_>, BatchNotes<'_>> {
         fn reserve(&mut self, bytes: usize) -> Result<()>;
         fn use_reserve(&mut self);
         fn prefer_speed(&mut self);
+        fn keep_headers(&mut self, headers: Arc<dyn Headers>) -> bool;
         fn prefetch(&self, tree: TreeId, keys: &[&[u8]]);
         fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool);
         fn vacuum_step(&mut self) -> Result<bool>;

@@ -93,6 +93,7 @@ api_errors! {
     TxnReadsTooMuch = 42, 3, "etcdserver: request is too large: its compares or its ranges read over 1,000,000 keys or 256 MiB of values, or its reply takes over 64 MiB; nothing was changed, name smaller ranges or fewer of them in one transaction";
     TooManyFiles = 43, 8, "etcdserver: too many open files for the next log segment; nothing was changed, raise the node's limit of open files";
     ReplyDropped = 44, 13, "etcdserver: the request took effect, but its reply was too large and was dropped";
+    ReplyDamaged = 45, 15, "etcdserver: the request took effect, but its reply needs a value that is damaged on this member";
     SessionExpired = 50, 2, "mutex: session is expired";
     ElectionNotLeader = 51, 2, "election: not leader";
     ElectionNoLeader = 52, 2, "election: no leader";

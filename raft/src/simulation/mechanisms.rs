@@ -68,6 +68,7 @@ const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("values swept", ANY, |node| node.machine().backend().value_stats().moved_bytes),
     ("value stored as a delta", ANY, |node| node.machine().backend().value_stats().deltas),
     ("deleted value copied in compressed form", ANY, |node| node.machine().backend().value_stats().copied_forms),
+    ("shared base copied", &[Everything], |node| node.machine().backend().value_stats().copied_bases),
     ("unused base removed", ANY, |node| node.machine().backend().value_stats().removed_bases),
     ("delta in an entry applied", PEERS, |node| get(&node.metrics().applied_deltas)),
     ("compare of a compressed transaction failed", PEERS, |node| get(&node.metrics().outdated_transactions)),

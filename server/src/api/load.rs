@@ -61,6 +61,7 @@ fn named(member: Member) -> MemberLoad {
 /// Returns this member's load.
 pub(crate) fn own_load(service: &Service) -> MemberLoad {
     let status = service.status();
+    let stats = service.node.backend().stats();
     let metrics = &service.metrics;
     let view = service.node.view();
     let own = service
@@ -89,8 +90,8 @@ pub(crate) fn own_load(service: &Service) -> MemberLoad {
         raft_applied_index: status.raft_applied_index,
         revision: view.revision(),
         compact_revision: view.compacted(),
-        db_size: status.db_size,
-        db_size_in_use: status.db_size_in_use,
+        db_size: stats.file_bytes.cast_signed(),
+        db_size_in_use: stats.used_bytes.cast_signed(),
         quota: status.db_size_quota,
         quota_used: view.bytes_in_use(),
         quota_seconds_left: match get(&metrics.quota_seconds_left) {

@@ -13,6 +13,7 @@ use varve_raft::{NodeHandle, RaftError, SnapshotAnnouncement, SnapshotReceiver};
 
 use super::TransportState;
 use super::handshake::{FrameReader, PeerError, write};
+use crate::runtime::waiters::spawn_waiting;
 use crate::telemetry::metrics::add;
 use crate::tuning::{SNAPSHOT_BUSY_POLL_INTERVAL, SNAPSHOT_BUSY_TIMEOUT, SNAPSHOT_SENDER_TIMEOUT};
 
@@ -63,7 +64,7 @@ pub(super) async fn receive(
     // Unbounded, because the loader must never wait for this task, which waits for the loader. It
     // holds one message per chunk.
     let (loaded_in, mut loaded) = mpsc::unbounded_channel();
-    tokio::task::spawn_blocking(move || load(receiver, expected, parts_out, &loaded_in));
+    spawn_waiting(move || load(receiver, expected, parts_out, &loaded_in));
     // Dropped after the last chunk, which tells the loader that the input has ended.
     let mut parts_in = Some(parts_in);
     loop {

@@ -18,6 +18,7 @@ use varve_raft::{SnapshotAnnouncement, SnapshotOutcome, SnapshotStream};
 use super::TransportState;
 use super::compression::FramePacker;
 use super::handshake::{FrameReader, PeerError, connect, write};
+use crate::runtime::waiters::spawn_waiting;
 use crate::telemetry::metrics::{Peer, add};
 use crate::tuning::{
     SNAPSHOT_FAILURE_DELAY, SNAPSHOT_INSTALL_TIMEOUT, SNAPSHOT_PART_TIMEOUT,
@@ -40,7 +41,7 @@ pub(super) async fn send(shared: &TransportState, to: u64, mut stream: Box<dyn S
     let (parts_in, parts_out) = mpsc::channel(READ_AHEAD);
     let (report, reported) = oneshot::channel();
     // Reads the store on a thread that may block.
-    tokio::task::spawn_blocking(move || pull(stream, parts_in, reported));
+    spawn_waiting(move || pull(stream, parts_in, reported));
     let outcome = match sender.transfer(parts_out).await {
         Ok(()) => {
             tracing::info!(

@@ -2,12 +2,13 @@
 
 use std::ops::ControlFlow;
 
-use tokio::task::{block_in_place, spawn_blocking};
+use tokio::task::block_in_place;
 use varve_engine::backend::Direction;
 use varve_engine::mvcc::View;
 use varve_types::{KeyRange, RangeRequest};
 
 use super::Service;
+use crate::runtime::waiters::spawn_waiting;
 use crate::telemetry::metrics::add;
 use crate::tuning::{SHORT_SCAN_BYTES, SHORT_SCAN_KEYS};
 
@@ -63,6 +64,6 @@ impl Service {
         add(&self.metrics.cold_reads, 1);
         let permit = self.memory.cold_reads.wait(1).await;
         let view = self.node.view();
-        let _ = spawn_blocking(move || (view.fetch(&key), permit)).await;
+        let _ = spawn_waiting(move || (view.fetch(&key), permit)).await;
     }
 }

@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 use std::time::Instant;
 
+use varve_engine::backend::Stats;
 use varve_engine::mvcc::{CommandResponse, MvccError, SpaceQuery, View};
 use varve_protocol::{
     Empty, ErrorCode, HashKvRequest, HashKvResponse, HelloResponse, Request, SpaceLine,
@@ -58,6 +59,24 @@ impl Service {
         }
     }
 
+    /// Returns the store's figures as etcd's tools get them. These tools compare the size with the
+    /// quota, which counts plain bytes. So both sizes are at least the used part of the quota, and
+    /// their difference is never more than a defragmentation frees.
+    pub(crate) fn reported_sizes(&self) -> Stats {
+        let stats = self.node.backend().stats();
+        let in_use = self.node.view().bytes_in_use();
+        let least = match self.node.members().quota().map_or(0, |it| it.bytes) {
+            0 => 0,
+            quota if self.node.is_quota_used_up() => in_use.max(quota),
+            _ => in_use,
+        };
+        Stats {
+            file_bytes: stats.file_bytes.max(least),
+            used_bytes: stats.used_bytes.max(least),
+            ..stats
+        }
+    }
+
     /// Returns the reply to a status request.
     pub fn status(&self) -> StatusResponse {
         let mut status = self.node.status();
@@ -68,7 +87,7 @@ impl Service {
                 self.identity.member_id
             ));
         }
-        let stats = self.node.backend().stats();
+        let stats = self.reported_sizes();
         let quota = self.node.members().quota();
         StatusResponse {
             version: VERSION.to_owned(),

@@ -123,6 +123,8 @@ async fn etcds_size_alert_fires_before_the_nospace_alarm_and_a_deletion_clears_t
     let mut alerts = 0;
     while put(&client, &format!("k{keys:02}"), &value).await.is_ok() {
         let size = member.metric("etcd_mvcc_db_total_size_in_bytes");
+        let status = client.status(&member.endpoint()).await.unwrap().body;
+        assert_eq!([status.db_size, status.db_size_in_use], [size as i64; 2]);
         alerts += u32::from(size > 0.95 * f64::from(BYTES));
         keys += 1;
     }

@@ -1,12 +1,14 @@
 //! Bases: the values that deltas refer to. They lie in tree 7, and many values share one.
 //!
 //! ```text
-//! key    100, id (u64, big-endian)
+//! key    100 or, for a copy, 101; id (u64, big-endian)
 //! value  id of the parent or 0, length, crc32c (u32) of the base, content
 //! ```
 //!
 //! The content is a zero byte and the base, or a zstd frame. The frame holds the base, or its delta
 //! from the parent. Only release 0.4.0 gives a base a parent.
+//!
+//! A base that many keys share has a *copy*, which is read only if the base is damaged.
 //!
 //! Invariants:
 //! 1. A base never changes, and an open store never reuses the id of a base. So a cached base is
@@ -22,10 +24,10 @@ use quick_cache::{OptionsBuilder, Weighter};
 use rustc_hash::FxBuildHasher;
 
 use super::{OWN_TREE, corrupt, form};
-use crate::backend::{Read, Result};
+use crate::backend::{BackendError, Read, Result};
 use crate::compression::{delta, frame};
 use crate::disk::recent_memory_bytes;
-use crate::tuning::{BASE_CACHE_BYTES, BASE_CACHE_MEMORY_DIVISOR, MAX_BASE_BYTES};
+use crate::tuning::{BASE_CACHE_MEMORY_DIVISOR, MAX_BASE_BYTES};
 use crate::varint;
 
 /// The id of a base, which is a value that deltas refer to. Ids start at 1.
@@ -33,6 +35,8 @@ pub(super) type BaseId = u64;
 
 /// The first byte of the keys of bases.
 const PREFIX: u8 = 100;
+/// The first byte of the keys of copies. It keeps a copy out of the leaf of its base.
+const COPY_PREFIX: u8 = 101;
 /// The first byte of the content of an uncompressed base. No zstd frame begins with it.
 const PLAIN: u8 = 0;
 const MAX_ANCESTORS: u8 = 4;
@@ -70,9 +74,18 @@ pub(super) fn key_of(id: BaseId) -> [u8; 9] {
     key
 }
 
+pub(super) fn key_of_copy(id: BaseId) -> [u8; 9] {
+    let mut key = key_of(id);
+    key[0] = COPY_PREFIX;
+    key
+}
+
+/// Returns the id in the key of a base or of a copy.
 pub(super) fn id_of(key: &[u8]) -> Option<BaseId> {
-    let id = key.strip_prefix(&[PREFIX])?.try_into().ok()?;
-    Some(BaseId::from_be_bytes(id))
+    let [PREFIX | COPY_PREFIX, id @ ..] = key else {
+        return None;
+    };
+    Some(BaseId::from_be_bytes(id.try_into().ok()?))
 }
 
 /// Returns the id of the parent, or 0, from the first bytes of a stored base.
@@ -178,13 +191,24 @@ impl Weighter<BaseId, Base> for ByMemory {
     }
 }
 
-/// The cache of recently used bases, in decoded form.
-pub(super) struct BaseCache(Cache<BaseId, Base, ByMemory, FxBuildHasher>);
+/// Is told of each stored base that is invalid.
+pub(super) type OnDamage<'d> = &'d dyn Fn(&BackendError);
 
-impl Default for BaseCache {
-    fn default() -> Self {
-        let share = recent_memory_bytes() / BASE_CACHE_MEMORY_DIVISOR;
-        let bytes = (share as usize).clamp(SHARD_BYTES, BASE_CACHE_BYTES);
+/// The cache of recently used bases, in decoded form.
+pub(super) struct BaseCache {
+    bases: Cache<BaseId, Base, ByMemory, FxBuildHasher>,
+    most_bytes: usize,
+}
+
+/// Returns the size of a cache of up to `most_bytes` under the present limit of memory.
+fn cache_bytes(most_bytes: usize) -> usize {
+    let share = recent_memory_bytes() / BASE_CACHE_MEMORY_DIVISOR;
+    (share as usize).clamp(SHARD_BYTES, most_bytes)
+}
+
+impl BaseCache {
+    pub(super) fn new(most_bytes: usize) -> Self {
+        let bytes = cache_bytes(most_bytes);
         let options = OptionsBuilder::new()
             .shards(1 << (bytes / SHARD_BYTES).ilog2())
             .weight_capacity(bytes as u64)
@@ -192,32 +216,86 @@ impl Default for BaseCache {
             .build()
             .expect("both capacities are set");
         let lifecycle = DefaultLifecycle::default();
-        Self(Cache::with_options(
-            options,
-            ByMemory,
-            FxBuildHasher,
-            lifecycle,
-        ))
+        Self {
+            bases: Cache::with_options(options, ByMemory, FxBuildHasher, lifecycle),
+            most_bytes,
+        }
+    }
+
+    /// Returns a base that a value in `read` refers to. Fails if it is missing or damaged, and has
+    /// no intact copy.
+    pub(super) fn get(
+        &self,
+        read: &(impl Read + ?Sized),
+        id: BaseId,
+        on_damage: OnDamage<'_>,
+    ) -> Result<Base> {
+        let loader = Loader {
+            cache: self,
+            read,
+            on_damage,
+        };
+        loader.load(id, MAX_ANCESTORS)
+    }
+
+    pub(super) fn insert(&self, base: Base) {
+        self.bases.insert(base.header.id, base);
+    }
+
+    pub(super) fn remove(&self, id: BaseId) {
+        self.bases.remove(&id);
+    }
+
+    pub(super) fn contains(&self, id: BaseId) -> bool {
+        self.bases.contains_key(&id)
+    }
+
+    /// Resizes the cache if the limit of memory has changed.
+    pub(super) fn follow_memory(&self) {
+        self.bases.set_capacity(cache_bytes(self.most_bytes) as u64);
     }
 }
 
-impl BaseCache {
-    /// Returns a base that a value in `read` refers to. Fails if it is missing or damaged.
-    pub(super) fn get(&self, read: &(impl Read + ?Sized), id: BaseId) -> Result<Base> {
-        self.load(read, id, MAX_ANCESTORS)
-    }
+/// Reads the bases that are not cached.
+struct Loader<'l, R: ?Sized> {
+    cache: &'l BaseCache,
+    read: &'l R,
+    on_damage: OnDamage<'l>,
+}
 
-    fn load(&self, read: &(impl Read + ?Sized), id: BaseId, most_ancestors: u8) -> Result<Base> {
-        if let Some(base) = self.0.get(&id) {
+impl<R: Read + ?Sized> Loader<'_, R> {
+    fn load(&self, id: BaseId, most_ancestors: u8) -> Result<Base> {
+        if let Some(base) = self.cache.bases.get(&id) {
             return Ok(base);
         }
-        let stored = read.get(OWN_TREE, &key_of(id))?;
-        let stored = stored.ok_or_else(|| corrupt(format!("base {id} is missing")))?;
+        match self.load_from(&key_of(id), id, most_ancestors) {
+            Err(error) if error.is_damage() => {
+                (self.on_damage)(&error);
+                let copy = self.load_from(&key_of_copy(id), id, most_ancestors);
+                copy.map_err(|_| error)
+            }
+            base => base,
+        }
+    }
+
+    fn load_from(&self, key: &[u8], id: BaseId, most_ancestors: u8) -> Result<Base> {
+        match self.read.get(OWN_TREE, key) {
+            Ok(Some(stored)) => self.decode(id, stored, most_ancestors),
+            Ok(None) => Err(corrupt(format!("base {id} is missing"))),
+            // The damage may lie in a neighbour. The checksum of the base tells.
+            Err(error) => (self.read.get_unverified(OWN_TREE, key))
+                .filter(|_| error.is_damage())
+                .and_then(|stored| self.decode(id, stored.into(), most_ancestors).ok())
+                .ok_or(error),
+        }
+    }
+
+    fn decode(&self, id: BaseId, stored: Cow<'_, [u8]>, most_ancestors: u8) -> Result<Base> {
         let invalid = || corrupt(format!("base {id} is invalid"));
         let parent = match parent_of(&stored) {
             Some(0) => None,
             Some(parent) if parent < id && most_ancestors > 0 => {
-                Some(self.load(read, parent, most_ancestors - 1)?)
+                Some(self.load(parent, most_ancestors - 1)?)
             }
             _ => return Err(invalid()),
         };
@@ -226,20 +304,8 @@ impl BaseCache {
         let (base, was_compressed) = decoded.ok_or_else(invalid)?;
         // The page cache holds an uncompressed base already.
         if was_compressed {
-            self.insert(base.clone());
+            self.cache.insert(base.clone());
         }
         Ok(base)
-    }
-
-    pub(super) fn insert(&self, base: Base) {
-        self.0.insert(base.header.id, base);
-    }
-
-    pub(super) fn remove(&self, id: BaseId) {
-        self.0.remove(&id);
-    }
-
-    pub(super) fn contains(&self, id: BaseId) -> bool {
-        self.0.contains_key(&id)
     }
 }

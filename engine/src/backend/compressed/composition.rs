@@ -79,7 +79,7 @@ impl Update<'_> {
         let delta = delta::compose(former, former_start, self.header, self.encoding.bytes)?;
         let fits = base.may_serve(length)
             && delta.len() <= self.limit
-            && delta::head(&delta)?.len() >= self.codec.head_bytes(length);
+            && delta::head(&delta)?.len() >= self.codec.least_head_bytes(length);
         fits.then(|| form::of_delta(self.codec.prefix(), length, base, &delta))
     }
 }

@@ -1,6 +1,6 @@
 //! Chooses a base for a value, or makes the value a new base.
 //!
-//! The encoder tries the base of the value that is replaced, and then bases with similar content.
+//! The encoder tries the bases of other versions of the key, and then bases with similar content.
 //! The first short delta wins. Otherwise the value becomes a new base.
 
 use super::PEEKED_BYTES;
@@ -8,7 +8,8 @@ use super::bases::{Base, BaseId};
 use super::similarity::{Index, Sketch};
 use crate::compression::{Backoff, delta, frame};
 use crate::tuning::{
-    DELTA_PERCENT, DELTA_SLACK_BYTES, MAX_COMPRESSED_PERCENT, MIN_DELTA_BYTES, SIMILAR_BASES,
+    DELTA_PERCENT, DELTA_SLACK_BYTES, MAX_COMPRESSED_PERCENT, MAX_UNCOPIED_KEYS, MIN_DELTA_BYTES,
+    SIMILAR_BASES,
 };
 
 const _: () = assert!(PEEKED_BYTES < MIN_DELTA_BYTES);
@@ -24,8 +25,8 @@ pub(super) struct Request<'v> {
     pub(super) value: &'v [u8],
     /// The number of leading bytes of the value that must be readable without the base.
     pub(super) head: usize,
-    /// The base of the key's old value, which this value replaces.
-    pub(super) former: Option<BaseId>,
+    /// The bases of other versions of the same key.
+    pub(super) own_bases: &'v [BaseId],
     /// A zstd frame that came with the value, and the offset in the value from which it holds it.
     pub(super) frame: Option<(&'v [u8], usize)>,
 }
@@ -75,19 +76,24 @@ impl Encoder {
         find: impl Fn(BaseId) -> Option<Base>,
     ) -> Option<Choice> {
         let try_base = |id| request.try_base(find(id)?);
-        let former = request.former;
-        if let Some(choice) = former.and_then(try_base) {
+        let own = request.own_bases;
+        if let Some(choice) = own.iter().copied().find_map(try_base) {
             return Some(choice);
         }
-        if former.is_none() && request.frame.is_none() && self.backoff.skips() {
+        if own.is_empty() && request.frame.is_none() && self.backoff.skips() {
             return None;
         }
         let sketch = Sketch::of(&request.value[PEEKED_BYTES..]);
-        let similar = (self.index.bases_like(&sketch)).filter(|id| Some(*id) != former);
+        let similar = (self.index.bases_like(&sketch)).filter(|id| !own.contains(id));
         let choice = similar.take(SIMILAR_BASES).find_map(try_base);
         let choice = choice.or_else(|| self.new_base(request, &sketch, new_id));
         self.backoff.note(choice.is_some());
         choice
+    }
+
+    /// Counts one more key for a base that the search has found. Returns whether it needs a copy.
+    pub(super) fn share(&mut self, id: BaseId) -> bool {
+        self.index.add_key(id) > MAX_UNCOPIED_KEYS
     }
 
     /// Makes the value a base, unless it neither compresses nor resembles another value.

@@ -1,7 +1,8 @@
 //! The ledger: an entry that marks a store as having encoded values. It also holds the byte counts
 //! that decide when a sweep of unused bases is due.
 //!
-//! Its value is `next id u64, kept u64, added u64, dropped u64`. Releases up to 0.3.0 wrote it empty.
+//! Its value is `next id u64, kept u64, added u64, dropped u64`, and a byte 1 if the engine's sums are
+//! plain. Releases up to 0.3.0 wrote it empty.
 
 use super::bases::BaseId;
 use super::{OWN_TREE, corrupt};
@@ -20,6 +21,9 @@ pub(super) struct Ledger {
     /// The uncompressed bytes of the delta-encoded values that were deleted or overwritten since
     /// the last sweep started.
     pub(super) dropped_bytes: u64,
+    /// Whether each live value was stored with its [header](super::header), so that the engine's
+    /// sums count its plain length.
+    pub(super) has_plain_sums: bool,
 }
 
 impl Default for Ledger {
@@ -29,6 +33,7 @@ impl Default for Ledger {
             kept_bytes: 0,
             added_bytes: 0,
             dropped_bytes: 0,
+            has_plain_sums: false,
         }
     }
 }
@@ -41,12 +46,15 @@ impl Ledger {
         };
         match stored.as_chunks() {
             ([], []) => Ok(Some(Self::default())),
-            (&[next_id, kept_bytes, added_bytes, dropped_bytes], []) => Ok(Some(Self {
-                next_id: u64::from_le_bytes(next_id),
-                kept_bytes: u64::from_le_bytes(kept_bytes),
-                added_bytes: u64::from_le_bytes(added_bytes),
-                dropped_bytes: u64::from_le_bytes(dropped_bytes),
-            })),
+            (&[next_id, kept_bytes, added_bytes, dropped_bytes], flag @ ([] | [1])) => {
+                Ok(Some(Self {
+                    next_id: u64::from_le_bytes(next_id),
+                    kept_bytes: u64::from_le_bytes(kept_bytes),
+                    added_bytes: u64::from_le_bytes(added_bytes),
+                    dropped_bytes: u64::from_le_bytes(dropped_bytes),
+                    has_plain_sums: !flag.is_empty(),
+                }))
+            }
             _ => Err(corrupt("the mark of compressed values is invalid")),
         }
     }
@@ -59,7 +67,8 @@ impl Ledger {
             self.dropped_bytes,
         ]
         .map(u64::to_le_bytes);
-        batch.put(OWN_TREE, KEY, fields.as_flattened())
+        let flag = &[1][..self.has_plain_sums.into()];
+        batch.put(OWN_TREE, KEY, &[fields.as_flattened(), flag].concat())
     }
 
     pub(super) fn base_bytes(&self) -> u64 {

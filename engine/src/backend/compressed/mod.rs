@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `form` | the bytes of a stored value |
 //! | `bases` | the bytes of a base, and the cache |
+//! | `header` | the part of a stored value that stays in its leaf |
 //! | `encoder`, `similarity` | choose the base of a value |
 //! | `composition` | stores an update that came as a delta |
 //! | `sweep`, `ledger` | remove the bases that no value needs |
@@ -33,6 +34,7 @@
 //! 3. Damaged bytes in a base or a delta give an error, never a wrong value.
 //! 4. After any finding of damage, no new value depends on an older base. Its cached copy may be the
 //!    only intact one, and the place of the damage does not tell which bases it has hit.
+//! 5. A base that serves more than 8 keys is stored twice.
 
 mod bases;
 mod composition;
@@ -40,6 +42,7 @@ mod encoder;
 mod form;
 #[doc(hidden)]
 pub mod fuzz;
+mod header;
 mod ledger;
 mod read;
 mod similarity;
@@ -56,11 +59,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use super::names::BTREE;
 use super::{
     Applied, Backend, BackendError, Batch, Bounds, CheckReport, CheckpointReason, Damage,
-    DamageLog, Direction, MAX_TREES, Read, Result, ScrubStep, Settings, Snapshot, Stats, Sums,
-    TreeId, VacuumExtent, ValueStats,
+    DamageLog, Direction, Headers, MAX_TREES, Read, Result, ScrubStep, Settings, Snapshot, Stats,
+    Sums, TreeId, VacuumExtent, ValueStats,
 };
 use crate::forward::forward;
 use crate::threads::{Mutex, lock};
+use crate::tuning::{BASE_CACHE_BYTES, SCRUB_BASE_CACHE_BYTES};
 use bases::{Base, BaseCache, BaseId};
 use ledger::Ledger;
 use read::Compressed;
@@ -86,18 +90,20 @@ pub const MAX_PLAIN_BYTES: usize = 8 << 20;
 /// Upper bound of a value's length divided by its stored bytes. It lets the stored size of a key
 /// range bound the size of a reply.
 pub(crate) const MAX_RATIO: usize = 256;
-/// Minimum number of bytes that a peek returns in a revisioned store. These bytes hold the
-/// revisions and the hash of a long record, so its delta stores them as a literal. A compare or an
-/// update then needs no base.
+/// Minimum number of bytes that a peek returns in a revisioned store. They hold the revisions of a
+/// record, so its delta stores them as a literal. A compare or a list of keys then needs no base.
 const PEEKED_BYTES: usize = 40;
-/// Length from which a delta stores a record's header as a literal. A shorter record has no hash,
-/// and is always read whole.
+/// Length from which a record has its hash, which lets a write replace it unread.
 const LONG_RECORD_BYTES: usize = 1024;
+/// The bytes of a long record that stay in its leaf: as many as without compression.
+const LONG_PEEKED_BYTES: usize = 64;
 
 const NAME: &str = "compression";
 
 /// The tree of the MVCC metadata, which is never compressed.
 const PLAIN_TREE: TreeId = TreeId(0);
+/// The tree of the newest records of a revisioned store.
+const LIVE_TREE: TreeId = TreeId(1);
 /// The tree that holds the compression layer's own entries: the ledger, the tag and the bases.
 const OWN_TREE: TreeId = TreeId(MAX_TREES as u8 - 1);
 /// The first key of the compression layer's entries in [`OWN_TREE`]. All keys of the layers above
@@ -206,8 +212,13 @@ pub(crate) fn wrap_as(
 }
 
 /// Returns whether a store may have encoded values.
-pub(crate) fn is_marked(read: &(impl Read + ?Sized)) -> Result<bool> {
+fn is_marked(read: &(impl Read + ?Sized)) -> Result<bool> {
     Ok(read.get(OWN_TREE, ledger::KEY)?.is_some())
+}
+
+/// Returns whether the engine's sums count each live value with its plain length.
+pub(crate) fn has_plain_sums(read: &(impl Read + ?Sized)) -> Result<bool> {
+    Ok(Ledger::load(read)?.is_none_or(|ledger| ledger.has_plain_sums))
 }
 
 /// Returns whether a store has ever had deltas.
@@ -268,7 +279,7 @@ fn corrupt(what: impl std::fmt::Display) -> BackendError {
 }
 
 /// The way in which one store encodes its values.
-#[derive(Clone, Copy)]
+#[derive(Debug, Clone, Copy)]
 struct Codec {
     method: Method,
     /// The tag of a `Kv`. A revisioned store has none.
@@ -294,12 +305,22 @@ impl Codec {
 
     /// Returns how many leading bytes of a value of `length` bytes its delta must store as a
     /// literal.
+    fn least_head_bytes(&self, length: usize) -> usize {
+        length.div_ceil(MAX_RATIO).max(self.peeked_bytes())
+    }
+
+    /// Returns the length of the first literal for a value whose record header has an unknown length.
     fn head_bytes(&self, length: usize) -> usize {
-        let least = length.div_ceil(MAX_RATIO);
-        if length < LONG_RECORD_BYTES {
+        let least = self.least_head_bytes(length);
+        if self.tag.is_some() || length < LONG_RECORD_BYTES {
             return least;
         }
-        least.max(self.peeked_bytes())
+        least.max(LONG_PEEKED_BYTES)
+    }
+
+    /// Returns whether `tree` holds the newest values of the user's keys.
+    fn is_live(&self, tree: TreeId) -> bool {
+        self.tag.is_some() || tree == LIVE_TREE
     }
 
     /// Returns the encoded value in `stored`, without any tag. Returns `None` if `stored` is a
@@ -333,14 +354,15 @@ struct Counters {
     adopted_frames: AtomicU64,
     promoted_values: AtomicU64,
     copied_forms: AtomicU64,
+    copied_bases: AtomicU64,
     removed_bases: AtomicU64,
 }
 
 impl Layer {
-    fn new(codec: Codec) -> Arc<Self> {
+    fn new(codec: Codec, cache_bytes: usize) -> Arc<Self> {
         Arc::new(Self {
             codec,
-            cache: BaseCache::default(),
+            cache: BaseCache::new(cache_bytes),
             counters: Counters::default(),
             damage: DamageLog::default(),
             suspicions: AtomicU64::new(0),
@@ -349,8 +371,8 @@ impl Layer {
 
     /// Returns a base that a value in `read` refers to. Fails if it is missing or damaged.
     fn base(&self, read: &(impl Read + ?Sized), id: BaseId) -> Result<Base> {
-        let base = self.cache.get(read, id);
-        base.inspect_err(|error| self.note_if_damage(error))
+        self.cache
+            .get(read, id, &|error| self.note_if_damage(error))
     }
 
     fn note_if_damage(&self, error: &BackendError) {
@@ -375,6 +397,7 @@ struct Sweeps {
 struct Engine {
     inner: Arc<dyn Backend>,
     layer: Arc<Layer>,
+    headers: Arc<dyn Headers>,
     /// Whether the store may have encoded values. Set before the first state with a ledger is
     /// published.
     is_marked: AtomicBool,
@@ -386,10 +409,12 @@ struct Engine {
 
 impl Engine {
     fn new(inner: Arc<dyn Backend>, method: Method, tag: Option<Tag>) -> Result<Self> {
+        let codec = Codec { method, tag };
         Ok(Self {
             is_marked: is_marked(&*inner.snapshot()?)?.into(),
             inner,
-            layer: Layer::new(Codec { method, tag }),
+            layer: Layer::new(codec, BASE_CACHE_BYTES),
+            headers: Arc::new(codec),
             writer: Mutex::default(),
             sweeps: Mutex::default(),
             may_hurry: false,
@@ -406,7 +431,7 @@ impl Engine {
     fn uncached(&self) -> Result<Compressed<Arc<dyn Snapshot>>> {
         Ok(Compressed {
             inner: self.inner.scrub_snapshot()?,
-            layer: Layer::new(self.layer.codec),
+            layer: Layer::new(self.layer.codec, SCRUB_BASE_CACHE_BYTES),
         })
     }
 
@@ -479,9 +504,15 @@ impl Backend for Engine {
             adopted_frames: counters.adopted_frames.load(Ordering::Relaxed),
             promoted_values: counters.promoted_values.load(Ordering::Relaxed),
             copied_forms: counters.copied_forms.load(Ordering::Relaxed),
+            copied_bases: counters.copied_bases.load(Ordering::Relaxed),
             removed_bases: counters.removed_bases.load(Ordering::Relaxed),
             ..self.inner.value_stats()
         }
+    }
+
+    fn checkpoint(&self) -> Result<Applied> {
+        self.layer.cache.follow_memory();
+        self.inner.checkpoint()
     }
 
     fn wants_vacuum(&self, idle: bool) -> bool {
@@ -517,7 +548,6 @@ impl Backend for Engine {
 
     forward! { inner:
         fn name(&self) -> &'static str;
-        fn checkpoint(&self) -> Result<Applied>;
         fn durable(&self) -> Applied;
         fn hurry(&self);
         fn lock_in_memory(&self);

@@ -68,6 +68,18 @@ impl<T: Deref<Target: Read>> Compressed<T> {
         decoded.ok_or_else(|| self.damaged(tree, key))
     }
 
+    /// Returns a value that lies among damaged bytes, if it is a delta and matches the checksum in
+    /// its leaf. A page holds many times more deltas than plain values, and they must not all be lost.
+    #[cold]
+    fn salvage(&self, tree: TreeId, key: &[u8]) -> Option<Vec<u8>> {
+        self.delta_in(tree, &self.inner.peek(tree, key).ok()??)?;
+        let stored = self.inner.get_unverified(tree, key)?;
+        let mut value = Vec::new();
+        let encoded = self.codec().encoded(tree, &stored)?;
+        self.decode(tree, key, encoded, &mut value).ok()?;
+        Some(value)
+    }
+
     /// Parses the first bytes of a stored value, and passes its uncompressed prefixes (heads) to
     /// `visit`.
     fn glimpse<'s>(
@@ -121,13 +133,13 @@ impl<T: Deref<Target: Read>> Compressed<T> {
         }
     }
 
-    /// Returns the uncompressed length of a value that is a delta, and 0 for any other. Returns
-    /// `None` if the peeked bytes are too few to show the encoding.
-    pub(super) fn peeked_delta_length(&self, tree: TreeId, stored: &Peek<'_>) -> Option<usize> {
+    /// Returns the uncompressed length of a value that is a delta, and 0 for any other. Returns the
+    /// stored length if the peeked bytes are too few to show the encoding.
+    pub(super) fn peeked_delta_length(&self, tree: TreeId, stored: &Peek<'_>) -> usize {
         match self.glimpse(tree, stored, |_| ()) {
-            Glimpse::Encoded(Body::Delta(delta), _) => Some(delta.length),
-            Glimpse::Encoded(..) | Glimpse::AsItIs => Some(0),
-            Glimpse::Unclear => None,
+            Glimpse::Encoded(Body::Delta(delta), _) => delta.length,
+            Glimpse::Encoded(..) | Glimpse::AsItIs => 0,
+            Glimpse::Unclear => stored.length,
         }
     }
 
@@ -218,14 +230,21 @@ impl<T: Deref<Target: Read>> Compressed<T> {
                     names.join("; ")
                 ),
             )),
-            cause => cause.map_or(Ok(()), Err),
+            Some(cause) => Err(cause),
+            None if self.layer.damage.is_empty() => Ok(()),
+            None => Err(corrupt("a base is invalid, and only its copy is intact")),
         }
     }
 }
 
 impl<T: Deref<Target: Read>> Read for Compressed<T> {
     fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
-        let found = self.inner.get(tree, key)?;
+        let found = match self.inner.get(tree, key) {
+            Err(error) if error.is_damage() => {
+                return Ok(Some(self.salvage(tree, key).ok_or(error)?.into()));
+            }
+            found => found?,
+        };
         let Some(encoded) = found.as_ref().and_then(|it| self.codec().encoded(tree, it)) else {
             return Ok(found);
         };
@@ -282,12 +301,13 @@ impl<T: Deref<Target: Read>> Read for Compressed<T> {
         failed
     }
 
-    /// Counts stored bytes in a revisioned store. In a `Kv`, counts uncompressed bytes, which
-    /// requires a scan.
+    /// Counts plain bytes in a `Kv`, by a scan if the engine's sums lack them.
     fn sums(&self, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> {
         match self.codec().tag {
-            Some(_) => super::plain_sums(self, tree, bounds),
-            None => self.inner.sums(tree, bounds),
+            Some(_) if !super::has_plain_sums(&*self.inner)? => {
+                super::plain_sums(self, tree, bounds)
+            }
+            _ => self.inner.sums(tree, bounds),
         }
     }
 }
@@ -310,5 +330,9 @@ impl Snapshot for Compressed<Arc<dyn Snapshot>> {
 
     fn note_damage(&self, what: &str) {
         self.layer.damage.note_unplaced(what);
+    }
+
+    fn saved_bytes(&self) -> i64 {
+        self.inner.saved_bytes()
     }
 }

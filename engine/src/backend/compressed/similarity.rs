@@ -49,9 +49,15 @@ impl Sketch {
     }
 }
 
-/// For each hash of a sketch, the last base that had it.
+/// The bases that this process has made. Only these get further keys.
 #[derive(Default)]
-pub(super) struct Index(Vec<(u32, BaseId)>);
+pub(super) struct Index {
+    /// For each hash of a sketch, the last base that had it.
+    slots: Vec<(u32, BaseId)>,
+    /// The number of keys of each base, by the low bits of its id. A base leaves `slots` long before
+    /// a newer one takes its place here.
+    keys: Vec<u8>,
+}
 
 fn slot_of(least: u32) -> usize {
     (hash(least.into()) >> (u64::BITS - SLOT_BITS)) as usize
@@ -59,10 +65,25 @@ fn slot_of(least: u32) -> usize {
 
 impl Index {
     pub(super) fn add(&mut self, sketch: &Sketch, id: BaseId) {
-        self.0.resize(1 << SLOT_BITS, (u32::MAX, 0));
+        self.slots.resize(1 << SLOT_BITS, (u32::MAX, 0));
         for least in sketch.hashes() {
-            self.0[slot_of(least)] = (least, id);
+            self.slots[slot_of(least)] = (least, id);
         }
+        if id != REJECTED {
+            *self.keys_of(id) = 1;
+        }
+    }
+
+    /// Counts one more key for a base. Returns their number.
+    pub(super) fn add_key(&mut self, id: BaseId) -> u8 {
+        let keys = self.keys_of(id);
+        *keys = keys.saturating_add(1);
+        *keys
+    }
+
+    fn keys_of(&mut self, id: BaseId) -> &mut u8 {
+        self.keys.resize(1 << SLOT_BITS, 0);
+        &mut self.keys[id as usize % (1 << SLOT_BITS)]
     }
 
     /// Notes a value that compresses too badly alone to become a base.
@@ -89,7 +110,7 @@ impl Index {
 
     fn hits(&self, sketch: &Sketch) -> impl Iterator<Item = BaseId> {
         sketch.hashes().filter_map(|least| {
-            let (known, id) = *self.0.get(slot_of(least))?;
+            let (known, id) = *self.slots.get(slot_of(least))?;
             (known == least).then_some(id)
         })
     }

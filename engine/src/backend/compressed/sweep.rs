@@ -6,6 +6,8 @@
 //! marked base. Counting references instead would write a counter for each put, and one wrong count
 //! would lose values.
 //!
+//! On its way, a sweep gives the values and bases of release 0.4.0 their headers and copies.
+//!
 //! Invariants:
 //! 1. A base is removed only after all values were read and none referred to it. A damaged value
 //!    therefore aborts the sweep.
@@ -24,21 +26,40 @@ use super::{OWN_TREE, corrupt};
 use crate::backend::{
     Batch, Direction, MAX_TREES, Result, TreeId, break_if, break_on_error, first_key,
 };
-use crate::tuning::{IDLE_SWEEP_DIVISOR, MIN_SWEEP_BYTES, SWEEP_STORE_DIVISOR, SWEEP_TURNOVERS};
+use crate::tuning::{
+    IDLE_SWEEP_DIVISOR, MAX_UNCOPIED_KEYS, MIN_SWEEP_BYTES, SWEEP_ENTRY_BYTES, SWEEP_STORE_DIVISOR,
+    SWEEP_TURNOVERS,
+};
 
-/// The ids of the bases that a sweep must keep, as a sparse bitmap with 64 ids per entry.
+/// Number of consecutive bases that share an entry of [`Marks`].
+const MARKS_PER_ENTRY: u64 = 16;
+
+/// For each base that a sweep must keep, one more than the number of its live keys. It saturates.
 #[derive(Default)]
-pub(super) struct Marks(FxHashMap<u64, u64>);
+pub(super) struct Marks(FxHashMap<u64, [u8; MARKS_PER_ENTRY as usize]>);
 
 impl Marks {
-    pub(super) fn add(&mut self, id: BaseId) {
-        *self.0.entry(id / 64).or_default() |= 1 << (id % 64);
+    pub(super) fn add(&mut self, id: BaseId, keys: u8) {
+        let entry = self.0.entry(id / MARKS_PER_ENTRY).or_default();
+        let mark = &mut entry[(id % MARKS_PER_ENTRY) as usize];
+        *mark = (*mark).max(1).saturating_add(keys);
     }
 
-    fn has(&self, id: BaseId) -> bool {
-        let bits = self.0.get(&(id / 64));
-        bits.is_some_and(|bits| bits >> (id % 64) & 1 == 1)
+    /// Returns the number of live keys of a base, or `None` if it is unmarked.
+    fn keys(&self, id: BaseId) -> Option<u8> {
+        self.0.get(&(id / MARKS_PER_ENTRY))?[(id % MARKS_PER_ENTRY) as usize].checked_sub(1)
     }
+}
+
+/// The writes that a step of a sweep asks for.
+#[derive(Default)]
+pub(super) struct Findings {
+    /// The bases that no value refers to.
+    pub(super) unused: Vec<BaseId>,
+    /// The bases that need a copy.
+    pub(super) shared: Vec<BaseId>,
+    /// The live values that must be put again, to get their header.
+    pub(super) headerless: Vec<(TreeId, Vec<u8>)>,
 }
 
 /// The progress of a sweep.
@@ -53,6 +74,8 @@ pub(super) struct Place {
     /// The ledger as it was when the sweep started.
     before: Ledger,
     kept_bytes: u64,
+    /// Whether all encoded live values so far were put again.
+    pub(super) adds_headers: bool,
 }
 
 /// Returns whether a sweep of unused bases is worthwhile in a store of `used_bytes`.
@@ -78,6 +101,7 @@ impl Place {
             bases_from: ledger.next_id,
             before: *ledger,
             kept_bytes: 0,
+            adds_headers: !ledger.has_plain_sums,
         }
     }
 
@@ -85,32 +109,34 @@ impl Place {
         self.bases_from == 0
     }
 
-    /// Scans up to `budget` values and delta bases. Returns the bases that no value refers to, which
-    /// the caller must remove in this batch.
+    /// Scans up to `budget` values and delta bases. The caller must act on the findings in this batch.
     pub(super) fn step(
         &mut self,
         store: &Store<'_>,
         marks: &mut Marks,
         mut budget: usize,
-    ) -> Result<Vec<BaseId>> {
+    ) -> Result<Findings> {
+        let mut findings = Findings::default();
         while budget > 0 && usize::from(self.tree) < MAX_TREES {
-            self.mark(store, marks, &mut budget)?;
+            self.mark(store, marks, &mut budget, &mut findings)?;
         }
-        match budget {
-            0 => Ok(Vec::new()),
-            _ => self.find_unmarked(store, marks, budget),
+        if budget > 0 {
+            self.visit_bases(store, marks, budget, &mut findings)?;
         }
+        Ok(findings)
     }
 
     /// Aborts the sweep. All bases count as kept, so that the next sweep is not due at once.
     pub(super) fn give_up(&mut self) {
         self.kept_bytes = self.before.base_bytes();
+        self.adds_headers = false;
         self.bases_from = 0;
     }
 
     /// Records the result of a finished sweep in `ledger`.
     pub(super) fn settle(&self, ledger: &mut Ledger) {
         ledger.kept_bytes = self.kept_bytes;
+        ledger.has_plain_sums |= self.adds_headers;
         ledger.added_bytes = ledger.added_bytes.saturating_sub(self.before.added_bytes);
         ledger.dropped_bytes = ledger
             .dropped_bytes
@@ -118,7 +144,13 @@ impl Place {
     }
 
     /// Marks the bases of the next values in the current tree.
-    fn mark(&mut self, store: &Store<'_>, marks: &mut Marks, budget: &mut usize) -> Result<()> {
+    fn mark(
+        &mut self,
+        store: &Store<'_>,
+        marks: &mut Marks,
+        budget: &mut usize,
+        findings: &mut Findings,
+    ) -> Result<()> {
         let tree = TreeId(self.tree);
         let (after, last) = match self.span.take() {
             Some((after, last)) => (Some(after), Some(last)),
@@ -136,13 +168,18 @@ impl Place {
                 after.as_deref().map_or(Unbounded, Excluded),
                 Included(&last[..]),
             );
+            let is_live = store.codec().is_live(tree);
             let mut failed = Ok(());
             (store.inner).peek_scan(tree, bounds, Direction::Forward, &mut |key, stored| {
                 let flow = store.base_of(tree, key, &stored).map(|base| {
                     if let Some(base) = base {
-                        marks.add(base);
+                        marks.add(base, is_live.into());
                     }
                     *budget -= 1;
+                    if self.adds_headers && is_live && !store.is_as_it_is(tree, &stored) {
+                        findings.headerless.push((tree, key.to_vec()));
+                        *budget = budget.saturating_sub(stored.length / SWEEP_ENTRY_BYTES);
+                    }
                     self.span = (*budget == 0).then(|| (key.to_vec(), last.clone()));
                     break_if(*budget == 0)
                 });
@@ -156,14 +193,14 @@ impl Place {
         Ok(())
     }
 
-    /// Visits up to `budget` bases, newest first, and returns those that are unmarked. Marks the
-    /// parents of the others.
-    fn find_unmarked(
+    /// Visits up to `budget` bases, newest first. Marks the parents of those that are marked.
+    fn visit_bases(
         &mut self,
         store: &Store<'_>,
         marks: &mut Marks,
         budget: usize,
-    ) -> Result<Vec<BaseId>> {
+        findings: &mut Findings,
+    ) -> Result<()> {
         let first = bases::key_of(0);
         let end = bases::key_of(self.bases_from);
         let bounds = (Included(&first[..]), Excluded(&end[..]));
@@ -176,20 +213,23 @@ impl Place {
         // An engine may count the pages that a batch frees only from the next batch on. So the
         // sweep finishes with a step that removes nothing.
         let is_last = found.is_empty();
-        let mut unmarked = Vec::new();
         for (ids, length) in found {
             let (id, parent) = ids.ok_or_else(|| corrupt("a base is invalid"))?;
-            if marks.has(id) {
-                marks.add(parent);
-                self.kept_bytes += length as u64;
+            if let Some(keys) = marks.keys(id) {
+                marks.add(parent, keys);
+                let copy = store.inner.peek(OWN_TREE, &bases::key_of_copy(id))?;
+                self.kept_bytes += (length + copy.as_ref().map_or(0, |it| it.length)) as u64;
+                if copy.is_none() && keys > MAX_UNCOPIED_KEYS {
+                    findings.shared.push(id);
+                }
             } else {
-                unmarked.push(id);
+                findings.unused.push(id);
             }
             self.bases_from = id;
         }
         if is_last {
             self.bases_from = 0;
         }
-        Ok(unmarked)
+        Ok(())
     }
 }

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::bases::{self, Base, BaseHeader, BaseId};
@@ -11,8 +12,8 @@ use super::encoder::{Choice, Encoder, Request, short_delta_bytes};
 use super::form::{self, ESCAPED};
 use super::ledger::Ledger;
 use super::read::Compressed;
-use super::sweep::{Marks, Place};
-use super::{Engine, Layer, Method, OWN_TREE, PEEKED_BYTES};
+use super::sweep::{Findings, Marks, Place};
+use super::{Engine, LONG_PEEKED_BYTES, Layer, Method, OWN_TREE, PEEKED_BYTES};
 use crate::backend::{
     Applied, Batch, Bounds, Direction, Encoding, Entry, Keep, Original, Peek, PeekVisitor, Read,
     Result, Sums, TreeId, VacuumExtent, Visitor, put_with_copy,
@@ -21,11 +22,6 @@ use crate::compression::{delta, looks_random};
 use crate::forward::forward;
 use crate::threads::{MutexGuard, lock};
 use crate::tuning::{MAX_BASE_BYTES, MAX_SWEEP_STEP_PUTS, MIN_DELTA_BYTES, SWEEP_STEP_ENTRIES};
-
-/// A range deletion estimates the bytes of the deltas that it removes. Of the values whose encoding
-/// is not visible in the leaf, it reads one in this many, and extrapolates. Reading all would make
-/// a compaction wait for the disk.
-const SAMPLING_STRIDE: u64 = 61;
 
 /// The state of the compression layer's writer that is kept from one batch to the next.
 #[derive(Default)]
@@ -44,8 +40,8 @@ pub(super) struct Writer {
 /// The origin of a new value.
 #[derive(Clone, Copy, Default)]
 struct Origin<'o> {
-    /// The base of the value that the new one replaces.
-    base: Option<BaseId>,
+    /// The bases of other versions of the same key.
+    bases: &'o [BaseId],
     encoding: Option<Encoding<'o>>,
 }
 
@@ -79,6 +75,8 @@ pub(super) struct CompressedBatch<'b> {
     removed_bases: u64,
     /// Whether the batch searches no base, and stores a value plain unless it came compressed.
     is_hurried: bool,
+    /// Whether the engine keeps the [header](super::header) of each value in its leaf.
+    keeps_headers: bool,
 }
 
 impl<'b> CompressedBatch<'b> {
@@ -86,7 +84,10 @@ impl<'b> CompressedBatch<'b> {
         if !engine.layer.damage.is_empty() {
             engine.inner.suspect_damage();
         }
-        let inner = engine.inner.begin()?;
+        let mut inner = engine.inner.begin()?;
+        // Up to cluster version 2, replies depend on the sums of LZ4 values as they are stored.
+        let keeps_headers = engine.layer.codec.method != Method::Lz4
+            && inner.keep_headers(Arc::clone(&engine.headers));
         let ledger = Ledger::load(&*inner)?;
         Ok(Self {
             store: engine.in_front_of(inner),
@@ -97,7 +98,18 @@ impl<'b> CompressedBatch<'b> {
             place: None,
             removed_bases: 0,
             is_hurried: false,
+            keeps_headers,
         })
+    }
+
+    /// Notes that the store gets an encoded value. Returns the ledger.
+    fn note_encoded(&mut self) -> &mut Ledger {
+        let ledger = self.ledger.get_or_insert_with(|| Ledger {
+            has_plain_sums: true,
+            ..Ledger::default()
+        });
+        ledger.has_plain_sums &= self.keeps_headers;
+        ledger
     }
 
     /// Returns the stored form of `value`.
@@ -115,12 +127,16 @@ impl<'b> CompressedBatch<'b> {
             Method::Delta if self.is_hurried && origin.frame().is_none() => None,
             Method::Delta if looks_random(&value[PEEKED_BYTES..]) => None,
             Method::Delta if value.len() <= MAX_BASE_BYTES => self.as_delta(value, origin)?,
+            Method::Delta if codec.tag.is_none() => {
+                let (head, rest) = value.split_at(LONG_PEEKED_BYTES);
+                form::headed(head).and_then(|head| form::lz4(&head, rest))
+            }
             Method::Delta | Method::Lz4 => form::lz4(codec.prefix(), value),
         };
         let escaped = || [codec.prefix(), &[ESCAPED], value].concat();
         match compressed.or_else(|| codec.encoded(tree, value).map(|_| escaped())) {
             Some(stored) => {
-                self.ledger.get_or_insert_default();
+                self.note_encoded();
                 Ok(Cow::Owned(stored))
             }
             None => Ok(Cow::Borrowed(value)),
@@ -155,7 +171,7 @@ impl<'b> CompressedBatch<'b> {
             if id < first_trusted_id {
                 return None;
             }
-            if Some(id) != request.former {
+            if !request.own_bases.contains(&id) {
                 read.peek(OWN_TREE, &bases::key_of(id)).ok()??;
             }
             self.engine.layer.base(read, id).ok()
@@ -171,12 +187,18 @@ impl<'b> CompressedBatch<'b> {
         let request = Request {
             value,
             head: layer.codec.head_bytes(value.len()),
-            former: origin.base,
+            own_bases: origin.bases,
             frame: origin.frame().map(|it| (it.bytes, it.start)),
         };
         let (base, delta) = match self.choose(&request) {
             None => return Ok(None),
-            Some(Choice::Delta(base, delta)) => (base.header, delta),
+            Some(Choice::Delta(base, delta)) => {
+                let id = base.header.id;
+                if !origin.bases.contains(&id) && self.writer.encoder.share(id) {
+                    self.copy_base(id)?;
+                }
+                (base.header, delta)
+            }
             Some(Choice::NewBase { frame, start }) => {
                 let adopted = u64::from(request.frame.is_some());
                 (layer.counters.adopted_frames).fetch_add(adopted, Ordering::Relaxed);
@@ -202,10 +224,28 @@ impl<'b> CompressedBatch<'b> {
         Ok(header)
     }
 
+    /// Stores a base a second time, unless it has a copy or cannot be read.
+    fn copy_base(&mut self, id: BaseId) -> Result<()> {
+        let inner = &mut self.store.inner;
+        let key = bases::key_of_copy(id);
+        if !matches!(inner.peek(OWN_TREE, &key), Ok(None)) {
+            return Ok(());
+        }
+        let Ok(Some(stored)) = inner.get(OWN_TREE, &bases::key_of(id)) else {
+            return Ok(());
+        };
+        let stored = stored.into_owned();
+        inner.put(OWN_TREE, &key, &stored)?;
+        self.note_encoded().added_bytes += stored.len() as u64;
+        let counters = &self.engine.layer.counters;
+        counters.copied_bases.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
     fn count_base(&mut self, new: &BaseHeader) {
         self.writer.next_id = new.id + 1;
-        let ledger = self.ledger.get_or_insert_default();
-        ledger.next_id = self.writer.next_id;
+        let ledger = self.note_encoded();
+        ledger.next_id = new.id + 1;
         ledger.added_bytes += new.stored_bytes as u64;
     }
 
@@ -282,11 +322,9 @@ impl<'b> CompressedBatch<'b> {
         value: &[u8],
         encoding: Option<Encoding<'_>>,
     ) -> Result<()> {
-        let origin = Origin {
-            base: self.drop_value(tree, key),
-            encoding,
-        };
-        let stored = self.encode(tree, value, origin)?;
+        let base = self.drop_value(tree, key);
+        let bases = base.as_slice();
+        let stored = self.encode(tree, value, Origin { bases, encoding })?;
         self.store.inner.put(tree, key, &stored)
     }
 
@@ -307,10 +345,11 @@ impl<'b> CompressedBatch<'b> {
             return put_with_copy(self, tree, key, value, keep);
         }
         if needs_form {
-            self.ledger.get_or_insert_default();
+            self.note_encoded();
         }
         self.mark(base);
-        let stored = self.encode(tree, value, Origin { base, encoding })?;
+        let bases = base.as_slice();
+        let stored = self.encode(tree, value, Origin { bases, encoding })?;
         let head = headed.as_deref().unwrap_or(keep.head);
         let keep = Keep { head, ..keep };
         self.store.inner.put_and_keep(tree, key, &stored, keep)
@@ -319,7 +358,7 @@ impl<'b> CompressedBatch<'b> {
     /// Keeps the running sweep from removing a base.
     fn mark(&mut self, base: Option<BaseId>) {
         if let Some((sweep, base)) = self.writer.sweep.as_mut().zip(base) {
-            sweep.marks.add(base);
+            sweep.marks.add(base, 0);
         }
     }
 
@@ -349,19 +388,8 @@ impl<'b> CompressedBatch<'b> {
     /// deletion of the range reports if they matter.
     fn delta_bytes_in(&self, tree: TreeId, bounds: Bounds<'_>) -> u64 {
         let mut bytes = 0;
-        let mut unclear = 0_u64;
-        let mut sample = 0;
-        let visit = &mut |key: &[u8], stored: Peek<'_>| {
-            if let Some(length) = self.store.peeked_delta_length(tree, &stored) {
-                bytes += length as u64;
-                return ControlFlow::Continue(());
-            }
-            if unclear.is_multiple_of(SAMPLING_STRIDE) {
-                let delta = self.store.delta_of(tree, key, &stored).ok().flatten();
-                sample = delta.map_or(0, |(_, length)| length as u64);
-            }
-            unclear += 1;
-            bytes += sample;
+        let visit = &mut |_: &[u8], stored: Peek<'_>| {
+            bytes += self.store.peeked_delta_length(tree, &stored) as u64;
             ControlFlow::Continue(())
         };
         let _ = (self.store.inner).peek_scan(tree, bounds, Direction::Forward, visit);
@@ -391,6 +419,15 @@ impl<'b> CompressedBatch<'b> {
         Ok((false, None))
     }
 
+    /// Puts the stored form of a value again. Returns false if it cannot be read.
+    fn put_again(&mut self, tree: TreeId, key: &[u8]) -> Result<bool> {
+        let Ok(Some(stored)) = self.store.inner.get(tree, key) else {
+            return Ok(false);
+        };
+        let stored = stored.into_owned();
+        self.store.inner.put(tree, key, &stored).map(|()| true)
+    }
+
     /// Begins a sweep if one is requested, and none is under way.
     fn begin_sweep(&mut self) {
         let mut sweeps = lock(&self.engine.sweeps);
@@ -417,8 +454,10 @@ impl Read for CompressedBatch<'_> {
 
     fn sums(&self, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> {
         match self.ledger {
-            Some(_) => self.store.sums(tree, bounds),
-            None => self.store.inner.sums(tree, bounds),
+            Some(ledger) if !ledger.has_plain_sums && self.store.codec().tag.is_some() => {
+                super::plain_sums(self, tree, bounds)
+            }
+            _ => self.store.inner.sums(tree, bounds),
         }
     }
 }
@@ -445,7 +484,7 @@ impl Batch for CompressedBatch<'_> {
             && original.length >= MIN_DELTA_BYTES
             && let (true, base) = self.examine(original.tree, original.key)?
             && let Some(mut stored) = head.and_then(|head| form::headed(&value[..head]))
-            && let Some(encoded) = self.store.inner.get(original.tree, original.key)?
+            && let Ok(Some(encoded)) = self.store.inner.get(original.tree, original.key)
         {
             stored.extend_from_slice(&encoded);
             self.mark(base);
@@ -457,11 +496,43 @@ impl Batch for CompressedBatch<'_> {
         self.put_near(tree, key, value)
     }
 
+    fn put_like(
+        &mut self,
+        tree: TreeId,
+        key: &[u8],
+        value: &[u8],
+        length: usize,
+        like: &[(TreeId, &[u8])],
+    ) -> Result<()> {
+        let (head, rest) = value.split_at(value.len().saturating_sub(length));
+        let may_shrink = self.can_move(tree, tree) && !looks_random(rest);
+        let Some(head) = form::headed(head).filter(|_| may_shrink) else {
+            return self.put(tree, key, value);
+        };
+        let mut bases = Vec::new();
+        for (tree, key) in like {
+            bases.extend(self.examine(*tree, key)?.1.filter(|id| !bases.contains(id)));
+        }
+        let origin = Origin {
+            bases: &bases,
+            ..Origin::default()
+        };
+        self.drop_value(tree, key);
+        match self.encode(tree, rest, origin)? {
+            Cow::Borrowed(_) if !form::is_encoded(value) => self.store.inner.put(tree, key, value),
+            stored => {
+                self.note_encoded();
+                self.store.inner.put(tree, key, &[&head, &*stored].concat())
+            }
+        }
+    }
+
     fn append(&mut self, tree: TreeId, entries: &[Entry<'_>]) -> Result<()> {
         let mut values = Vec::with_capacity(entries.len());
         for (key, value) in entries {
+            let base = self.drop_value(tree, key);
             let origin = Origin {
-                base: self.drop_value(tree, key),
+                bases: base.as_slice(),
                 ..Origin::default()
             };
             values.push(self.encode(tree, value, origin)?);
@@ -523,17 +594,26 @@ impl Batch for CompressedBatch<'_> {
         let puts = sweep.puts.min(MAX_SWEEP_STEP_PUTS);
         sweep.puts -= puts;
         let budget = SWEEP_STEP_ENTRIES + 2 * puts;
-        let unmarked = match place.step(&self.store, &mut sweep.marks, budget) {
+        let has_room = !self.engine.inner.lacks_room();
+        place.adds_headers &= self.keeps_headers && has_room;
+        let findings = match place.step(&self.store, &mut sweep.marks, budget) {
             Err(error) if error.is_damage() => {
                 tracing::warn!("keeping the bases that no value may need: {error}");
                 place.give_up();
-                Vec::new()
+                Findings::default()
             }
-            unmarked => unmarked?,
+            findings => findings?,
         };
+        for (tree, key) in findings.headerless {
+            place.adds_headers &= self.put_again(tree, &key)?;
+        }
+        for id in findings.shared.into_iter().filter(|_| has_room) {
+            self.copy_base(id)?;
+        }
         self.store.inner.use_reserve();
-        for id in unmarked {
+        for id in findings.unused {
             self.store.inner.delete(OWN_TREE, &bases::key_of(id))?;
+            self.store.inner.delete(OWN_TREE, &bases::key_of_copy(id))?;
             self.store.layer.cache.remove(id);
             self.removed_bases += 1;
         }

@@ -156,6 +156,18 @@ impl<'v> StateView<'v> {
         })
     }
 
+    /// Returns a value whose beginning is in its leaf, without verifying the rest in its segment.
+    pub(crate) fn unverified(&self, value: Value<'v>) -> Option<Vec<u8>> {
+        let Value::Long(long) = value else {
+            return None;
+        };
+        let Place::Segment(position) = long.place else {
+            return None;
+        };
+        let stored = self.page_file.values(position.offset(), position.len());
+        Some([long.beginning, &stored.ok()?[long.copied().len()..]].concat())
+    }
+
     /// Computes the checksum of an overflow run.
     pub(crate) fn run_checksum(&self, overflow: OverflowRef) -> Result<u32> {
         let page = self.run(overflow)?;

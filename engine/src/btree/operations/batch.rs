@@ -7,12 +7,13 @@
 
 use std::borrow::Cow;
 use std::cell::RefCell;
+use std::sync::Arc;
 
 use super::snapshot::root_of;
 use crate::activity::Activity;
 use crate::backend::{
-    Applied, BackendError, Batch, Bounds, Direction, Entry, Keep, MAX_TREES, Peek, PeekVisitor,
-    Read, Result, Sums, TreeId, Visitor, put_with_copy,
+    Applied, BackendError, Batch, Bounds, Direction, Entry, Headers, Keep, MAX_TREES, Peek,
+    PeekVisitor, Read, Result, Sums, TreeId, Visitor, put_with_copy,
 };
 use crate::btree::file::Claim;
 use crate::btree::page::{
@@ -43,6 +44,9 @@ pub(crate) struct WriteBatch<'b> {
     cursors: [RefCell<TreeCursor>; MAX_TREES],
     /// A reusable buffer for the leaf payload of an old value that `put_and_keep` moves to another key.
     kept: Vec<u8>,
+    /// A reusable buffer for the leaf payload of a new value.
+    payload: Vec<u8>,
+    headers: Option<Arc<dyn Headers>>,
     /// The error that made the batch unusable.
     broken: Option<String>,
 }
@@ -78,13 +82,17 @@ impl<'b> WriteBatch<'b> {
         let oldest_pinned = store.recycle();
         vacuum.advance(&mut store.space(), store.page_file());
         let state = store.published().pin().state;
+        let mut pages = BatchPages::new(store, state.number.next(), oldest_pinned);
+        pages.saved_bytes = state.saved_bytes;
         Ok(Self {
             store,
             vacuum,
             state,
-            pages: BatchPages::new(store, state.number.next(), oldest_pinned),
+            pages,
             cursors: Default::default(),
             kept: Vec::new(),
+            payload: Vec::new(),
+            headers: None,
             broken: None,
         })
     }
@@ -127,6 +135,8 @@ impl<'b> WriteBatch<'b> {
             tree: index,
             root: &mut self.state.roots[index],
             cursor: self.cursors[index].get_mut(),
+            headers: self.headers.as_deref(),
+            payload: &mut self.payload,
         });
         done.map_err(|error| self.note(error))
     }
@@ -152,8 +162,8 @@ impl<'b> WriteBatch<'b> {
     }
 
     /// Encodes into `payload` a leaf payload that lets the entry `keep` take over the value of
-    /// `key` without copying it. Returns the length of the new entry's value. Returns `None` unless
-    /// the value is stored entirely outside its leaf and the new entry fits the size limits.
+    /// `key` without copying it. Returns the length of the new entry's value. Returns `None` if
+    /// the value lies in its leaf, or the new entry exceeds a size limit.
     fn encode_kept(
         &self,
         tree: TreeId,
@@ -166,13 +176,12 @@ impl<'b> WriteBatch<'b> {
         };
         let encoded = long.encoded_len(keep.head);
         let length = keep.head.len() + long.len();
-        let fits = long.before().is_empty()
-            && keep.key.len() + encoded <= MAX_INLINE_ENTRY_BYTES
+        let fits = keep.key.len() + encoded <= MAX_INLINE_ENTRY_BYTES
             && keep.key.len() <= MAX_KEY_BYTES
             && length <= MAX_VALUE_BYTES;
         Ok(fits.then(|| {
-            payload.resize(encoded, 0);
-            long.encode(keep.head, payload);
+            payload.clear();
+            long.append_to(keep.head, payload);
             length
         }))
     }
@@ -206,6 +215,7 @@ impl<'b> WriteBatch<'b> {
         self.store.check_writable()?;
         self.pages.flush().map_err(|error| self.note(error))?;
         self.state.number = self.pages.birth();
+        self.state.saved_bytes = self.pages.saved_bytes;
         let is_logged = std::mem::replace(&mut self.state.applied, applied) != applied;
         debug_assert!(self.state.roots.iter().all(|root| self.has_sums(root)));
         // Publishing fails if leaves with pending in-place updates were sealed meanwhile. Once
@@ -273,6 +283,10 @@ impl Read for WriteBatch<'_> {
         self.check_broken()?;
         sums::within(self.pages.view(), root_of(&self.state.roots, tree)?, bounds)
     }
+
+    fn get_unverified(&self, tree: TreeId, key: &[u8]) -> Option<Vec<u8>> {
+        self.pages.view().unverified(self.find(tree, key).ok()??)
+    }
 }
 
 impl Batch for WriteBatch<'_> {
@@ -304,6 +318,11 @@ impl Batch for WriteBatch<'_> {
     ) -> Result<()> {
         check_length(key, value)?;
         root_of(&self.state.roots, keep.tree)?;
+        if let Some(old) = self.find(tree, key)?.and_then(Value::inline) {
+            let kept = [keep.head, old].concat();
+            self.put_near(keep.tree, keep.key, &kept)?;
+            return self.put(tree, key, value);
+        }
         let mut payload = std::mem::take(&mut self.kept);
         let Some(length) = self.encode_kept(tree, key, &keep, &mut payload)? else {
             return put_with_copy(self, tree, key, value, keep);
@@ -320,7 +339,9 @@ impl Batch for WriteBatch<'_> {
     }
 
     fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        if key.len() + value.len() > MAX_NEAR_BYTES {
+        let header = (self.headers.as_ref()).and_then(|it| it.header(tree, key, value));
+        let needs_count = header.is_some_and(|it| it.plain_length.is_some());
+        if key.len() + value.len() > MAX_NEAR_BYTES || needs_count {
             return self.put(tree, key, value);
         }
         let cell = NewCell {
@@ -329,6 +350,11 @@ impl Batch for WriteBatch<'_> {
             overflow: false,
         };
         self.write(tree, |writer| writer.put_cell(&cell, value.len()))
+    }
+
+    fn keep_headers(&mut self, headers: Arc<dyn Headers>) -> bool {
+        self.headers = Some(headers);
+        true
     }
 
     fn keeps_without_copy(&self, length: usize) -> bool {

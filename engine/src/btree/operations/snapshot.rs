@@ -82,6 +82,11 @@ impl Read for BtreeSnapshot {
         let (view, root) = self.tree(tree)?;
         sums::within(view, root, bounds)
     }
+
+    fn get_unverified(&self, tree: TreeId, key: &[u8]) -> Option<Vec<u8>> {
+        let (view, root) = self.tree(tree).ok()?;
+        view.unverified(read::find(view, root, key).ok()??)
+    }
 }
 
 impl Snapshot for BtreeSnapshot {
@@ -102,5 +107,9 @@ impl Snapshot for BtreeSnapshot {
 
     fn note_damage(&self, what: &str) {
         self.store.page_file().damage_log().note_unplaced(what);
+    }
+
+    fn saved_bytes(&self) -> i64 {
+        self.pin.saved_bytes.unwrap_or(0)
     }
 }

@@ -14,6 +14,9 @@
 //! the leaf (2 bytes), those bytes, and a copy of the first bytes in the segment or run. So a long
 //! value need not be read to see how it begins. And another entry can take over a value and prepend
 //! bytes to it, without rewriting its segment or run.
+//!
+//! A value with a [`Header`](crate::backend::Header) has that header as its beginning, whatever its
+//! length. If the header names a plain length, the payload starts with a [`Count`].
 
 use std::ops::Range;
 
@@ -31,13 +34,46 @@ pub(crate) const MAX_SHORT_BYTES: usize = 64;
 const LONG_BYTES: usize = 1024;
 pub(crate) const COPIED_BYTES: usize = 64;
 pub(crate) const POSITION_BYTES: usize = 8;
+pub(crate) const COUNT_BYTES: usize = 8;
 /// Size in bytes of a leaf's reference to a value's overflow pages, without the value's inline prefix.
 pub(crate) const OVERFLOW_REF_BYTES: usize = 22;
 
-const _: () = assert!(MAX_KEY_BYTES + OVERFLOW_REF_BYTES + COPIED_BYTES <= MAX_INLINE_ENTRY_BYTES);
+const _: () = assert!(
+    MAX_KEY_BYTES + COUNT_BYTES + OVERFLOW_REF_BYTES + COPIED_BYTES <= MAX_INLINE_ENTRY_BYTES
+);
 
-/// A buffer that is large enough for the leaf payload of any new value.
-pub(crate) type PayloadBuffer = [u8; OVERFLOW_REF_BYTES + COPIED_BYTES];
+/// The length with which a value counts in the sums. It is encoded like the position of an empty
+/// value: the length in the low 32 bits, and then a bit for `is_inline`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Count {
+    pub(crate) length: u32,
+    /// Whether the value itself follows, instead of a reference to it.
+    pub(crate) is_inline: bool,
+}
+
+impl Count {
+    pub(crate) fn encode(self) -> [u8; COUNT_BYTES] {
+        let fields = u64::from(self.is_inline) << u32::BITS | u64::from(self.length);
+        (ValuePlace::MARK | fields).to_le_bytes()
+    }
+
+    /// Splits a payload that is marked as a reference into its count, if it has one, and the rest.
+    #[inline]
+    pub(crate) fn split(payload: &[u8]) -> (Option<Self>, &[u8]) {
+        let Some((word, rest @ [_, ..])) = payload.split_first_chunk() else {
+            return (None, payload);
+        };
+        let fields = u64::from_le_bytes(*word) ^ ValuePlace::MARK;
+        if fields >> u32::BITS > 1 {
+            return (None, payload);
+        }
+        let count = Self {
+            length: fields as u32,
+            is_inline: fields >> u32::BITS == 1,
+        };
+        (Some(count), rest)
+    }
+}
 
 /// A reference to an overflow run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -177,6 +213,13 @@ impl<'p> LongValue<'p> {
         rest[head.len()..].copy_from_slice(self.beginning);
     }
 
+    /// Appends this value's payload, with `head` prepended to the value.
+    pub(crate) fn append_to(&self, head: &[u8], payload: &mut Vec<u8>) {
+        let start = payload.len();
+        payload.resize(start + self.encoded_len(head), 0);
+        self.encode(head, &mut payload[start..]);
+    }
+
     /// Returns `None` if the payload is too short, or its lengths contradict each other.
     #[inline]
     pub(crate) fn decode(payload: &'p [u8]) -> Option<Self> {
@@ -233,6 +276,13 @@ impl<'p> Value<'p> {
         }
     }
 
+    pub(crate) fn inline(self) -> Option<&'p [u8]> {
+        match self {
+            Value::Inline(bytes) => Some(bytes),
+            _ => None,
+        }
+    }
+
     /// Returns a description of the out-of-line value, or `None` if the value is stored in the
     /// leaf.
     #[inline]
@@ -262,8 +312,35 @@ impl TreePage {
         } else if payload.len() == POSITION_BYTES {
             Value::Separated(ValuePlace(self.load_word(payload.start)))
         } else {
-            Value::Long(LongValue::decode(self.span(payload)).expect("the page is validated"))
+            match Count::split(self.span(payload)) {
+                (Some(count), value) if count.is_inline => Value::Inline(value),
+                (_, rest) => Value::Long(LongValue::decode(rest).expect("the page is validated")),
+            }
         }
+    }
+
+    /// Returns the length with which a value counts in the sums, if its cell names one.
+    #[inline]
+    fn counted_length(&self, index: usize) -> Option<usize> {
+        // The payload of a position may change while it is read.
+        if !self.payload_is_overflow(index) || self.payload_range(index).len() == POSITION_BYTES {
+            return None;
+        }
+        let (count, _) = Count::split(self.payload(index));
+        Some(count?.length as usize)
+    }
+
+    /// Returns by how many bytes the sums of a range of a leaf's entries exceed the stored bytes.
+    pub(crate) fn saved_bytes(&self, range: Range<usize>) -> i64 {
+        let saved =
+            |index| Some(self.counted_length(index)? as i64 - self.value(index).len() as i64);
+        range.filter_map(saved).sum()
+    }
+
+    /// Replaces the place of a value that lies outside the leaf by one of the same kind.
+    pub(crate) fn set_place(&mut self, index: usize, place: Place) {
+        let start = self.counted_length(index).map_or(0, |_| COUNT_BYTES);
+        place.encode(&mut self.payload_mut(index)[start..]);
     }
 
     /// Replaces the value-log position of a [`Value::Separated`].
@@ -278,8 +355,11 @@ impl TreePage {
         range: Range<usize>,
         value: impl Fn(usize) -> Value<'p>,
     ) -> Sums {
-        let bytes =
-            |index| (self.prefix_len() + self.suffix_len(index) + value(index).len()) as u64;
+        let bytes = |index| {
+            let length = self.counted_length(index);
+            let length = length.unwrap_or_else(|| value(index).len());
+            (self.prefix_len() + self.suffix_len(index) + length) as u64
+        };
         Sums {
             entries: range.len() as u64,
             bytes: range.map(bytes).sum(),

@@ -2,8 +2,8 @@
 //!
 //! Each checkpoint writes one of the pages 0 and 1, and then the same state to the other. The valid
 //! page with the higher sequence number is the current one. All fields lie in the first 512 bytes:
-//! a sector, which disks write completely or not at all. Format version 2 is version 3 without
-//! value segments. A file of version 2 may have a second such sector in the older page, which is
+//! a sector, which disks write completely or not at all. A store has format version 3 until
+//! a cell has a count, and then version 4. Version 2 is version 3 without value segments. A file of version 2 may have a second such sector in the older page, which is
 //! ignored.
 //!
 //! | offset | bytes | field |
@@ -18,6 +18,7 @@
 //! | 56 | 8 | first page of the free-space directory, 0 for none |
 //! | 64 | 192 | per tree: root page, entries, bytes |
 //! | 256 | 8 | first page of the table of segments, 0 for none |
+//! | 264 | 8 | the bytes by which the sums exceed the stored bytes |
 //! | 508 | 4 | crc32c of the bytes before |
 
 use super::header::PAGE_BYTES;
@@ -29,14 +30,14 @@ use crate::backend::{Applied, MAX_TREES};
 pub(crate) const META_PAGES: u64 = 2;
 
 pub(crate) const MAGIC: [u8; 8] = *b"VARVEBT\0";
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 const OLDEST_VERSION: u32 = 2;
 pub(crate) const SECTOR_BYTES: usize = 512;
 const ROOTS: usize = 64;
 const ROOT_BYTES: usize = 24;
 const CRC: usize = SECTOR_BYTES - 4;
 
-const _: () = assert!(ROOTS + MAX_TREES * ROOT_BYTES + 8 <= CRC);
+const _: () = assert!(ROOTS + MAX_TREES * ROOT_BYTES + 16 <= CRC);
 
 /// The fields of a meta page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -91,7 +92,10 @@ impl Meta {
     pub(crate) fn encode(&self) -> [u8; PAGE_BYTES] {
         let mut bytes = [0; PAGE_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
-        let version = VERSION - u32::from(self.is_version_2);
+        let version = match self.state.saved_bytes {
+            Some(_) => VERSION,
+            None => OLDEST_VERSION + u32::from(!self.is_version_2),
+        };
         bytes[8..12].copy_from_slice(&version.to_le_bytes());
         bytes[12..16].copy_from_slice(&(PAGE_BYTES as u32).to_le_bytes());
         let state = &self.state;
@@ -113,7 +117,8 @@ impl Meta {
         let values = fixed
             .into_iter()
             .chain(roots)
-            .chain([PageNumber::encode(self.segments)]);
+            .chain([PageNumber::encode(self.segments)])
+            .chain(state.saved_bytes.map(i64::cast_unsigned));
         for (field, value) in bytes[16..].as_chunks_mut().0.iter_mut().zip(values) {
             *field = value.to_le_bytes();
         }
@@ -182,6 +187,7 @@ impl Meta {
             root.sums.bytes = next();
         }
         meta.segments = PageNumber::decode(next());
+        meta.state.saved_bytes = (u32_at(8) == VERSION).then(|| next().cast_signed());
         if meta.page() == page {
             FoundMeta::Valid(Box::new(meta))
         } else {

@@ -32,8 +32,8 @@ pub(super) use self::header::{
     CRC_BYTES, TreePage, checked_bytes, checksum, run_head, run_pages, stored_checksum,
 };
 pub(super) use self::leaf::{
-    COPIED_BYTES, LongValue, MAX_SHORT_BYTES, OverflowRef, PayloadBuffer, Place, Value,
-    is_position_only, payload_len,
+    COPIED_BYTES, COUNT_BYTES, Count, LongValue, MAX_SHORT_BYTES, OVERFLOW_REF_BYTES, OverflowRef,
+    POSITION_BYTES, Place, Value, is_position_only, payload_len,
 };
 pub(super) use self::link::{MAX_DEPTH, PageLink, PathStep};
 pub(super) use self::meta::{FoundMeta, Meta, SECTOR_BYTES};

@@ -5,7 +5,7 @@ use super::fault::{LayoutFault, PageDamage};
 use super::header::{
     KIND, Kind, MAX_KEY_BYTES, PAGE_BYTES, TreePage, checked_bytes, checksum, stored_checksum,
 };
-use super::leaf::{LongValue, POSITION_BYTES};
+use super::leaf::{Count, LongValue, POSITION_BYTES};
 use super::numbers::PageNumber;
 use super::position::ValuePlace;
 use super::search::head_of;
@@ -67,7 +67,10 @@ pub(crate) fn validate(page: &TreePage) -> Result<(), LayoutFault> {
 fn is_reference(payload: &[u8]) -> bool {
     match <[u8; POSITION_BYTES]>::try_from(payload) {
         Ok(position) => ValuePlace(u64::from_le_bytes(position)).is_valid(),
-        Err(_) => LongValue::decode(payload).is_some(),
+        Err(_) => {
+            let (count, rest) = Count::split(payload);
+            count.is_some_and(|it| it.is_inline) || LongValue::decode(rest).is_some()
+        }
     }
 }
 

@@ -4,8 +4,8 @@
 use super::{insert, leaf};
 use crate::backend::{Applied, Sums};
 use crate::btree::page::{
-    Child, FoundMeta, Kind, LongValue, Meta, OverflowRef, PAGE_BYTES, PageNumber, Place, Root,
-    StateNumber, StoreState, TreePage, decode,
+    Child, Count, FoundMeta, Kind, LongValue, Meta, OverflowRef, PAGE_BYTES, PageNumber, Place,
+    Root, StateNumber, StoreState, TreePage, decode,
 };
 use crate::btree::value_log::{Appender, Segment, Trailer};
 
@@ -213,6 +213,25 @@ fn a_meta_page_encodes_to_its_golden_bytes() {
 }
 
 #[test]
+fn a_count_and_the_meta_page_of_its_store_encode_to_their_golden_bytes() {
+    for (is_inline, golden) in [(false, "0302010000000080"), (true, "0302010001000080")] {
+        let length = 0x0001_0203;
+        let count = Count { length, is_inline };
+        assert_eq!(hex(&count.encode()), golden);
+        let payload = [&count.encode()[..], b"rest"].concat();
+        assert_eq!(Count::split(&payload), (Some(count), &b"rest"[..]));
+    }
+    let mut meta = Meta::default();
+    meta.state.saved_bytes = Some(0x0102);
+    let bytes = meta.encode();
+    assert_eq!(
+        (bytes[8], hex(&bytes[264..272])),
+        (4, "0201000000000000".to_owned())
+    );
+    assert_eq!(Meta::decode(&bytes, PageNumber(0)).valid(), Some(meta));
+}
+
+#[test]
 fn meta_page_decoding_distinguishes_blank_foreign_corrupt_and_unsupported_pages() {
     let mut bytes = Meta::default().encode();
     let seal = |bytes: &mut [u8; PAGE_BYTES]| {
@@ -237,10 +256,10 @@ fn meta_page_decoding_distinguishes_blank_foreign_corrupt_and_unsupported_pages(
         Meta::decode(&bytes, PageNumber(0)),
         FoundMeta::Valid(_)
     ));
-    bytes[8] = 4;
+    bytes[8] = 5;
     seal(&mut bytes);
     assert!(
-        matches!(Meta::decode(&bytes, PageNumber(0)), FoundMeta::Version(what) if what.contains("version 4"))
+        matches!(Meta::decode(&bytes, PageNumber(0)), FoundMeta::Version(what) if what.contains("version 5"))
     );
     bytes[8] = 2;
     bytes[13] = 0x20;

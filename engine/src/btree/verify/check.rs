@@ -38,6 +38,7 @@ pub(crate) fn check(store: &TreeStore) -> Result<CheckReport> {
         end,
         live: vec![0; space.segments().table().len()],
         segments: space.segments(),
+        saved_bytes: 0,
         report: CheckReport::default(),
     };
     walk.state(&pin)?;
@@ -83,6 +84,8 @@ struct Checker<'v> {
     segments: &'v Segments,
     /// For each value-log segment, the bytes of live values that the check has found so far.
     live: Vec<usize>,
+    /// The [saved bytes](StoreState::saved_bytes) of the leaves so far.
+    saved_bytes: i64,
     report: CheckReport,
 }
 
@@ -98,6 +101,10 @@ impl<'v> Checker<'v> {
                 let what = format!("has an empty tree with {:?}", root.sums);
                 return Err(self.wrong(PageNumber(0), what));
             }
+        }
+        if state.saved_bytes.unwrap_or(0) != self.saved_bytes {
+            let what = "has a wrong count of the bytes that compression saves";
+            return Err(self.wrong(PageNumber(0), what));
         }
         Ok(())
     }
@@ -198,6 +205,7 @@ impl<'v> Checker<'v> {
         if has_overflow && !page.has_overflow() {
             return Err(self.wrong(page.number(), "has long values, but not the overflow flag"));
         }
+        self.saved_bytes += page.saved_bytes(0..page.count());
         for (_, long) in page.long_values() {
             if let Place::Segment(position) = long.place {
                 if position.end() > self.segments.get(position.segment()).length.into() {

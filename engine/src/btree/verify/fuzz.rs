@@ -44,6 +44,7 @@ fn exercise(page: &mut TreePage, key: &[u8]) {
             .map(|index| page.suffix(index).len())
             .sum();
         assert!(bytes <= PAGE_BYTES);
+        page.saved_bytes(0..page.count());
         for (_, long) in page.long_values() {
             assert_eq!(
                 long.before().len() + long.copied().len(),

@@ -446,7 +446,7 @@ fn slots(page: &TreePage) -> Vec<(Vec<u8>, Payload)> {
             }
         } else {
             match page.value(index).outside() {
-                None => Payload::Inline(page.payload(index).to_vec()),
+                None => Payload::Inline(page.value(index).inline().unwrap_or_default().to_vec()),
                 Some(long) => Payload::Run {
                     page: long.place.pages().page.0,
                     length: long.place.len() as u32,

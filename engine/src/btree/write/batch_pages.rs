@@ -10,14 +10,14 @@
 //! its copy, and are dropped when the leaf is freed.
 
 use std::cell::Cell;
+use std::ops::Range;
 
 use crate::backend::{BackendError, Result};
 use crate::btree::file::{BatchToken, Claim, PageFile, StateView};
 use crate::btree::page::{
-    Bitmap, COPIED_BYTES, Extent, Freed, Kind, LongValue, MAX_INLINE_ENTRY_BYTES,
-    MAX_SEGMENT_VALUE_BYTES, MAX_SHORT_BYTES, META_PAGES, NewCell, OverflowRef, PageNumber,
-    PathStep, PayloadBuffer, Place, Root, StateNumber, StoreState, TreePage, ValuePlace, extent_of,
-    is_position_only, joined, payload_len, run_pages,
+    Bitmap, Extent, Freed, Kind, MAX_INLINE_ENTRY_BYTES, MAX_SEGMENT_VALUE_BYTES, MAX_SHORT_BYTES,
+    META_PAGES, OverflowRef, PageNumber, PathStep, Place, Root, StateNumber, StoreState, TreePage,
+    ValuePlace, extent_of, joined, run_pages,
 };
 use crate::btree::read::Path;
 use crate::btree::space::{Leftovers, Space};
@@ -55,6 +55,8 @@ pub(crate) struct BatchPages<'b> {
     claim: Claim,
     may_use_reserve: bool,
     inlined_bytes: usize,
+    /// The [`StoreState::saved_bytes`] of the batch's state.
+    pub(crate) saved_bytes: Option<i64>,
 }
 
 impl<'b> BatchPages<'b> {
@@ -73,6 +75,7 @@ impl<'b> BatchPages<'b> {
             claim: Claim::Entries,
             may_use_reserve: false,
             inlined_bytes: 0,
+            saved_bytes: None,
             pool: Vec::new(),
             leftovers: Leftovers::default(),
             is_cold: store.was_cold_before(birth),
@@ -422,6 +425,24 @@ impl<'b> BatchPages<'b> {
         self.leftovers.freed.push(Freed { extent, birth });
     }
 
+    pub(super) fn add_saved_bytes(&mut self, bytes: i64) {
+        *self.saved_bytes.get_or_insert(0) += bytes;
+    }
+
+    /// Subtracts the saved bytes of a range of a leaf's entries, which are about to be removed.
+    #[inline]
+    pub(super) fn remove_saved_bytes(
+        &mut self,
+        leaf: PageNumber,
+        range: Range<usize>,
+    ) -> Result<()> {
+        if self.saved_bytes.is_some() {
+            let saved = self.page(leaf)?.saved_bytes(range);
+            self.add_saved_bytes(-saved);
+        }
+        Ok(())
+    }
+
     /// Returns whether a value is short enough to be stored in its leaf.
     #[inline]
     pub(crate) fn is_short(&self, key: &[u8], value: &[u8]) -> bool {
@@ -430,45 +451,26 @@ impl<'b> BatchPages<'b> {
                 && key.len() + value.len() <= MAX_INLINE_ENTRY_BYTES
     }
 
-    /// Returns the leaf cell for an entry. Stores the value outside the leaf, unless the value is
-    /// short or only the leaf has room for it.
+    /// Returns whether a value that fits into its leaf must stay there, because the disk is too full
+    /// for a segment.
     #[inline]
-    pub(crate) fn cell<'c>(
-        &mut self,
-        key: &'c [u8],
-        value: &'c [u8],
-        buffer: &'c mut PayloadBuffer,
-    ) -> Result<NewCell<'c>> {
-        let fits_leaf = key.len() + value.len() <= MAX_INLINE_ENTRY_BYTES;
-        let is_short = self.is_short(key, value);
-        if is_short || fits_leaf && !self.has_room_for(value)? {
-            self.inlined_bytes += value.len() * usize::from(!is_short);
-            return Ok(NewCell {
-                key,
-                payload: value,
-                overflow: false,
-            });
+    pub(super) fn must_inline(&mut self, value: &[u8]) -> Result<bool> {
+        let has_room = self.has_room_for(value)?;
+        self.inlined_bytes += if has_room { 0 } else { value.len() };
+        Ok(!has_room)
+    }
+
+    /// Stores `bytes` in a value segment or in an overflow run.
+    #[inline]
+    pub(super) fn store_outside(&mut self, bytes: &[u8]) -> Result<Place> {
+        if bytes.len() <= MAX_SEGMENT_VALUE_BYTES {
+            return Ok(Place::Segment(self.append(bytes)?));
         }
-        let place = if value.len() <= MAX_SEGMENT_VALUE_BYTES {
-            Place::Segment(self.append(value)?)
-        } else {
-            let pages = run_pages(value.len());
-            let page_file = self.page_file();
-            let extent =
-                self.allocate(|space, claim| space.allocate_for_batch(page_file, pages, claim))?;
-            self.write_run(extent, value)?
-        };
-        let payload = &mut buffer[..payload_len(value)];
-        if is_position_only(value) {
-            place.encode(payload);
-        } else {
-            LongValue::new(place, &value[..COPIED_BYTES]).encode(&[], payload);
-        }
-        Ok(NewCell {
-            key,
-            payload,
-            overflow: true,
-        })
+        let pages = run_pages(bytes.len());
+        let page_file = self.page_file();
+        let extent =
+            self.allocate(|space, claim| space.allocate_for_batch(page_file, pages, claim))?;
+        self.write_run(extent, bytes)
     }
 
     /// Returns whether `value` can be appended to the value log, and starts a new segment if

@@ -28,6 +28,7 @@ pub(crate) fn append(writer: &mut TreeWriter<'_, '_>, entries: &[Entry<'_>]) -> 
         leaf: None,
         pending: LeafChanges::default(),
     };
+    let mut payload = Vec::new();
     let mut last: Option<&[u8]> = None;
     for (index, (key, value)) in entries.iter().enumerate() {
         if edge.leaf.is_some() && last.is_none_or(|last| *key <= last) {
@@ -35,7 +36,7 @@ pub(crate) fn append(writer: &mut TreeWriter<'_, '_>, entries: &[Entry<'_>]) -> 
         }
         last = Some(key);
         match edge.leaf {
-            Some(leaf) => edge.push(leaf, &entries[index..])?,
+            Some(leaf) => edge.push(leaf, &entries[index..], &mut payload)?,
             None => {
                 edge.writer.put(key, value)?;
                 edge.open(key)?;
@@ -80,15 +81,21 @@ impl Edge<'_, '_, '_> {
         Ok(())
     }
 
-    /// Appends the first of `entries`.
-    fn push(&mut self, leaf: PageNumber, entries: &[Entry<'_>]) -> Result<()> {
+    /// Appends the first of `entries`. `payload` is a reusable buffer.
+    fn push(
+        &mut self,
+        leaf: PageNumber,
+        entries: &[Entry<'_>],
+        payload: &mut Vec<u8>,
+    ) -> Result<()> {
         let Some((key, value)) = entries.first() else {
             return Ok(());
         };
-        let mut buffer = [0; _];
-        let cell = self.writer.pages.cell(key, value, &mut buffer)?;
+        let value = self.writer.new_value(key, value);
+        let cell = self.writer.pages.cell(key, value, payload)?;
+        let bytes = (key.len() + value.counted_length()) as u64;
         self.pending.sums.entries += 1;
-        self.pending.sums.bytes += (key.len() + value.len()) as u64;
+        self.pending.sums.bytes += bytes;
         self.pending.has_overflow |= cell.overflow;
         let page = self.writer.pages.page_mut(leaf);
         let end = page.count();
@@ -100,7 +107,7 @@ impl Edge<'_, '_, '_> {
             let common = common_prefix(last, (key, &[]));
             key[..common + 1].to_vec()
         };
-        self.next_leaf(separator, &cell, (key.len() + value.len()) as u64, entries)
+        self.next_leaf(separator, &cell, bytes, entries)
     }
 
     /// Starts a new leaf with `cell`, and updates the parents of both leaves.

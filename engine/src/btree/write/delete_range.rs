@@ -159,6 +159,7 @@ impl TreeWriter<'_, '_> {
         if !self.pages.page(number)?.has_overflow() {
             return Ok(());
         }
+        self.pages.remove_saved_bytes(number, range.clone())?;
         for index in range {
             if let Some(place) = self.pages.page(number)?.value(index).place() {
                 self.pages.free_value(place)?;

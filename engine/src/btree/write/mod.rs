@@ -4,6 +4,7 @@ mod batch_pages;
 pub(super) mod bulk;
 mod delete_range;
 mod merge;
+mod new_value;
 mod pack;
 pub(super) mod prefetch;
 mod spill;

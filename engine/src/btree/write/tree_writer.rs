@@ -7,9 +7,10 @@
 //! sealed. If the value's length is unchanged, it copies no branch either.
 
 use super::batch_pages::BatchPages;
+use super::new_value::NewValue;
 use super::split::{self, Split};
 use super::{merge, spill};
-use crate::backend::{BackendError, Result, Sums};
+use crate::backend::{BackendError, Headers, Result, Sums, TreeId};
 use crate::btree::page::{
     Child, Delta, Kind, MAX_KEY_BYTES, MAX_VALUE_BYTES, NewCell, PageNumber, PathStep, Place, Root,
     Value, ValuePlace, is_position_only, minus,
@@ -22,6 +23,9 @@ pub(crate) struct TreeWriter<'w, 'b> {
     pub(crate) tree: usize,
     pub(crate) root: &'w mut Root,
     pub(crate) cursor: &'w mut TreeCursor,
+    pub(crate) headers: Option<&'w dyn Headers>,
+    /// A reusable buffer for the payload of a new cell.
+    pub(crate) payload: &'w mut Vec<u8>,
 }
 
 /// Fails if the key or the value is too long. Called before anything changes.
@@ -42,6 +46,13 @@ pub(crate) fn check_length(key: &[u8], value: &[u8]) -> Result<()> {
 }
 
 impl TreeWriter<'_, '_> {
+    #[inline]
+    pub(crate) fn new_value<'v>(&self, key: &[u8], bytes: &'v [u8]) -> NewValue<'v> {
+        let tree = TreeId(self.tree as u8);
+        let header = self.headers.and_then(|it| it.header(tree, key, bytes));
+        NewValue { bytes, header }
+    }
+
     /// Sets `key` to `value`.
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         check_length(key, value)?;
@@ -51,26 +62,41 @@ impl TreeWriter<'_, '_> {
 
     /// Sets `key` to `value`. Returns the place of the old value, which stays allocated.
     pub(crate) fn replace(&mut self, key: &[u8], value: &[u8]) -> Result<Option<Place>> {
+        let new = self.new_value(key, value);
         let is_short = self.pages.is_short(key, value);
-        let is_position_only =
-            !is_short && is_position_only(value) && self.pages.has_room_for(value)?;
+        let is_position_only = new.header.is_none()
+            && !is_short
+            && is_position_only(value)
+            && self.pages.has_room_for(value)?;
         let old = self.seek(key)?;
         let place = old.and_then(Value::place);
-        match old {
-            Some(Value::Separated(old)) if is_position_only => self.replace_position(old, value)?,
-            Some(Value::Inline(old)) if old.len() == value.len() && is_short => {
+        let has_same_length = old.is_some_and(|old| old.len() == value.len());
+        let old_position = match old {
+            Some(Value::Separated(position)) => Some(position),
+            _ => None,
+        };
+        match old_position {
+            Some(old) if is_position_only => self.replace_position(old, value)?,
+            None if has_same_length && is_short && new.header.is_none() && self.is_bare()? => {
                 self.make_path_writable()?;
                 let leaf = self.cursor.path.leaf();
                 let payload = self.pages.page_mut(leaf.page).payload_mut(leaf.index);
                 payload.copy_from_slice(value);
             }
             _ => {
-                let mut buffer = [0; _];
-                let cell = self.pages.cell(key, value, &mut buffer)?;
-                self.replace_cell(&cell, value.len())?;
+                let mut payload = std::mem::take(self.payload);
+                let cell = self.pages.cell(key, new, &mut payload)?;
+                self.replace_cell(&cell, new.counted_length())?;
+                *self.payload = payload;
             }
         }
         Ok(place)
+    }
+
+    /// Returns whether the payload of the cell that was found is the value and nothing else.
+    fn is_bare(&self) -> Result<bool> {
+        let leaf = self.cursor.path.leaf();
+        Ok(!self.pages.page(leaf.page)?.payload_is_overflow(leaf.index))
     }
 
     /// Puts a cell that refers to a value of `length` bytes. No other cell may refer to that value.
@@ -124,7 +150,7 @@ impl TreeWriter<'_, '_> {
     /// Puts a cell at the current position, replacing the cell that has the same key.
     fn replace_cell(&mut self, cell: &NewCell<'_>, length: usize) -> Result<()> {
         self.make_path_writable()?;
-        let (removed, payload) = self.remove_found();
+        let (removed, payload) = self.remove_found()?;
         self.insert(cell, length, removed)?;
         // A smaller cell may leave the leaf underfull. An invalid cursor means that the leaf
         // overflowed, and needs no merge.
@@ -179,7 +205,7 @@ impl TreeWriter<'_, '_> {
             self.pages.free_value(place)?;
         }
         self.make_path_writable()?;
-        let (removed, _) = self.remove_found();
+        let (removed, _) = self.remove_found()?;
         self.cursor.found = false;
         self.propagate(Delta::removed(removed), None, false)?;
         self.merge_if_underfull()?;
@@ -215,18 +241,19 @@ impl TreeWriter<'_, '_> {
 
     /// Removes the cell at the cursor if the key was found, but does not free its value. Returns
     /// the cell's entry and byte counts and the length of its payload.
-    fn remove_found(&mut self) -> (Sums, usize) {
+    fn remove_found(&mut self) -> Result<(Sums, usize)> {
         if !self.cursor.found {
-            return Default::default();
+            return Ok(Default::default());
         }
         let leaf = self.cursor.path.leaf();
+        (self.pages).remove_saved_bytes(leaf.page, leaf.index..leaf.index + 1)?;
         let page = self.pages.page_mut(leaf.page);
         let removed = (
             page.leaf_sums(leaf.index..leaf.index + 1),
             page.payload(leaf.index).len(),
         );
         page.remove_cell(leaf.index);
-        removed
+        Ok(removed)
     }
 
     /// Applies a change of the leaf's entry and byte counts to all branches above it and to the

@@ -267,7 +267,7 @@ impl Step<'_, '_> {
                 && let Some(new) = self.pages.move_value(old, self.pass.cut(), &mut copy)?
             {
                 *leaf = self.pages.writable(*leaf)?;
-                new.encode(self.pages.page_mut(*leaf).payload_mut(slot));
+                self.pages.page_mut(*leaf).set_place(slot, new);
             }
         }
         Ok(visited)

@@ -113,7 +113,7 @@ fn computed(
         rest.keys = rest.keys.saturating_sub(passed);
         rest.revision.sub += passed;
     }
-    piece.walk(stored, &mut |deletion| {
+    piece.walk(stored, tree == UNDO_LOG, &mut |deletion| {
         let log_key = deletion.revision.log_key();
         let key = match tree {
             UNDO_LOG => &log_key[..],
@@ -399,6 +399,7 @@ impl Snapshot for Mask<Arc<dyn Snapshot>> {
         fn applied(&self) -> Applied;
         fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool;
         fn note_damage(&self, what: &str);
+        fn saved_bytes(&self) -> i64;
     }
 }
 

@@ -25,6 +25,7 @@
 //!    space for values.
 //! 4. Neither the command nor the sweep uses the last free disk space for entries that can wait. On
 //!    a full disk, adjacent pieces are merged, and are stored in the engine's full-disk reserve.
+//! 5. A record that has its hash is deleted without its value, which may be damaged.
 //!
 //! Pieces are stored in the same atomic batch as their deletion, so the sweep continues after a
 //! crash.
@@ -36,6 +37,7 @@ mod one_key;
 mod piece;
 mod survey;
 mod sweep;
+mod victims;
 
 use std::ops::{Bound, ControlFlow};
 
@@ -43,14 +45,14 @@ use varve_types::{Action, DeleteRangeResponse, KeyRange};
 
 use self::one_key::Deletion;
 use self::piece::Piece;
-use super::entries::{decode, scan};
-use super::error::Result;
+use super::entries::{complete_if_intact, decode, has_metadata, peek_scan, scan, whole_unless};
+use super::error::{MvccError, Result};
 use super::events::event_of;
 use super::record::{ChangeKind, VersionRecord};
 use super::reply::ReplyBudget;
 use super::write::{BatchWriter, Scratch};
-use super::{DEAD, LATEST, UNDO_LOG};
-use crate::backend::{self, Bounds, Direction, Keep, Original, break_if, is_empty, successor};
+use super::{DEAD, LATEST};
+use crate::backend::{self, Bounds, Direction, Peek, break_if, is_empty, successor};
 
 pub use announcement::announcement;
 pub use limits::DeletionLimits;
@@ -59,6 +61,7 @@ pub(super) use mask::{Mask, MaskedBatch, unswept};
 pub(super) use survey::KEYS_READ;
 pub(super) use survey::{Recount, Survey};
 pub(super) use sweep::Remains;
+pub(super) use victims::Victims;
 
 /// Maximum number of adjacent chunks of a large range deletion that are merged into one range tombstone on a
 /// full disk. Merging makes the tombstones fit into the space reserved for deletions, even with long keys.
@@ -70,9 +73,6 @@ const SPARE_BYTES: usize = 512 << 10;
 /// Maximum bytes of keys and records that a deletion moves to the history without first reserving disk
 /// space.
 const FEW_BYTES: usize = 16 << 10;
-/// Size in bytes from which a deleted key's record is moved into the MVCC history by reference instead of
-/// being copied, if the storage engine supports that.
-const MIN_MOVED_BYTES: usize = 1024;
 
 impl BatchWriter<'_> {
     /// Deletes the live keys of `range`.
@@ -90,6 +90,7 @@ impl BatchWriter<'_> {
         let mut keep = |key: &[u8], record: &VersionRecord<'_>| {
             prev_kvs.extend(budget.keep(prev_kv, key, Some(record)));
         };
+        let mut is_damaged = false;
         let (first, at_once) = match range {
             KeyRange::One(key) => (key, u32::MAX),
             KeyRange::From(first) | KeyRange::Between(first, _) => {
@@ -106,7 +107,7 @@ impl BatchWriter<'_> {
                 break;
             }
             if pieces < at_once {
-                self.read_some(rest)?;
+                is_damaged |= !self.read_some(rest, prev_kv)?;
                 if self.has_room_for_buffer()? {
                     next = self.delete_buffer(action, &mut keep)?;
                     match next {
@@ -120,7 +121,12 @@ impl BatchWriter<'_> {
                     keep(key, &decode(LATEST, key, old)?);
                     Ok(ControlFlow::Continue(()))
                 };
-                scan(&*self.batch, LATEST, rest, Direction::Forward, visit)?;
+                match scan(&*self.batch, LATEST, rest, Direction::Forward, visit) {
+                    Err(MvccError::Backend(error)) if self.as_etcd && error.is_damage() => {
+                        is_damaged = true;
+                    }
+                    scanned => scanned?,
+                }
             }
             let end = match rest.1 {
                 Bound::Included(last) => Some(successor(last)),
@@ -130,6 +136,7 @@ impl BatchWriter<'_> {
             self.defer(from, end.as_deref(), action)?;
             break;
         }
+        budget.is_damaged |= prev_kv && is_damaged;
         Ok(DeleteRangeResponse {
             deleted: i64::from(self.changes - first_sub),
             prev_kvs,
@@ -137,16 +144,35 @@ impl BatchWriter<'_> {
     }
 
     /// Reads the first keys within `bounds` into the buffer, at most as many as a deletion piece
-    /// (range tombstone) holds.
-    fn read_some(&mut self, bounds: Bounds<'_>) -> Result<()> {
+    /// (range tombstone) holds. Reads their values only for watchers and for `prev_kv`, and returns
+    /// false if one of those is damaged.
+    fn read_some(&mut self, bounds: Bounds<'_>, prev_kv: bool) -> Result<bool> {
+        let wants_values = prev_kv || self.is_watched();
+        let may_do_without = self.as_etcd || !prev_kv;
         let buffer = &mut self.scratch.deletions;
         let limits = self.limits;
+        let read = &*self.batch;
+        let forward = Direction::Forward;
+        if wants_values {
+            buffer.clear();
+            let scanned = scan(read, LATEST, bounds, forward, &mut |key, record| {
+                buffer.push(key, &Peek::whole(record));
+                Ok(break_if(limits.is_full(buffer)))
+            });
+            match scanned {
+                Err(MvccError::Backend(error)) if error.is_damage() && may_do_without => {}
+                scanned => return scanned.map(|()| true),
+            }
+        }
         buffer.clear();
-        let visit = &mut |key: &[u8], record: &[u8]| {
-            buffer.push(key, record);
+        let mut is_intact = true;
+        peek_scan(read, LATEST, bounds, forward, &mut |key, found| {
+            let mut found = whole_unless(read, LATEST, key, found, has_metadata)?;
+            is_intact &= !wants_values || complete_if_intact(read, key, &mut found)?;
+            buffer.push(key, &found);
             Ok(break_if(limits.is_full(buffer)))
-        };
-        scan(&*self.batch, LATEST, bounds, Direction::Forward, visit)
+        })?;
+        Ok(is_intact)
     }
 
     fn has_room_for_buffer(&mut self) -> Result<bool> {
@@ -182,7 +208,7 @@ impl BatchWriter<'_> {
         for (key, old) in buffer.iter() {
             let deletion = Deletion::new(
                 key,
-                old,
+                &old,
                 self.next_revision(),
                 action,
                 self.state.hash,
@@ -192,9 +218,7 @@ impl BatchWriter<'_> {
             keep(key, &deletion.replaced);
         }
         let mut next = None;
-        if let (Some((first, _)), Some((last, _))) =
-            (buffer.iter().next(), buffer.iter().next_back())
-        {
+        if let Some((first, last)) = buffer.span() {
             let removed = if buffer.count() == 1 {
                 u64::from(self.batch.delete(LATEST, first)?)
             } else {
@@ -217,6 +241,9 @@ impl BatchWriter<'_> {
         deletion.tombstone(record)?;
         deletion.change(change);
         if let Some(collector) = &mut self.collector {
+            if deletion.unread > 0 {
+                collector.skip(revision.main);
+            }
             let event = event_of(
                 ChangeKind::Delete,
                 deletion.action,
@@ -229,23 +256,8 @@ impl BatchWriter<'_> {
         }
         self.batch.put(DEAD, key, record)?;
         let log_key = revision.log_key();
-        let old_bytes = deletion.old.len();
-        if old_bytes >= MIN_MOVED_BYTES && self.batch.keeps_without_copy(old_bytes) {
-            let keep = Keep {
-                tree: UNDO_LOG,
-                key: &log_key,
-                head: &change[..change.len() - old_bytes],
-            };
-            self.batch.put_and_keep(LATEST, key, &[], keep)?;
-        } else {
-            let original = Original {
-                tree: LATEST,
-                key,
-                length: old_bytes,
-            };
-            self.batch.put_copy(UNDO_LOG, &log_key, change, original)?;
-        }
-        let logged = log_key.len() + change.len();
+        (deletion.undo()).put(&mut *self.batch, key, &log_key, change)?;
+        let logged = log_key.len() + change.len() + deletion.unread;
         self.count_change(logged, deletion.hash, deletion.usage);
         self.move_key(key, deletion.replaced.lease, 0)
     }
@@ -274,7 +286,7 @@ impl BatchWriter<'_> {
                 let mut next = Some(tally.first);
                 while let Some(first) = next.filter(|first| *first < from) {
                     let rest = (Bound::Included(&first[..]), Bound::Excluded(&from[..]));
-                    self.read_some(rest)?;
+                    self.read_some(rest, false)?;
                     next = self.delete_buffer(action, &mut |_, _| {})?;
                 }
                 continue;

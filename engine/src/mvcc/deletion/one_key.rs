@@ -2,19 +2,56 @@
 
 use varve_types::Action;
 
-use crate::mvcc::LATEST;
+use crate::backend::{Batch, Keep, Original, Peek};
 use crate::mvcc::entries::decode;
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::hash::known_hash;
 use crate::mvcc::keys::Revision;
 use crate::mvcc::record::{ChangeKind, LogEntry, NewVersion, VersionRecord};
 use crate::mvcc::usage::Usage;
+use crate::mvcc::{LATEST, UNDO_LOG};
+
+/// Size in bytes from which a deleted key's record is moved into the MVCC history by reference instead of
+/// being copied, if the storage engine supports that.
+const MIN_MOVED_BYTES: usize = 1024;
+
+/// The record at the end of a deletion's entry in UNDO_LOG.
+#[derive(Clone, Copy)]
+pub(super) struct Undo {
+    /// The bytes of the record that the entry in memory has.
+    read: usize,
+    length: usize,
+}
+
+impl Undo {
+    /// Puts the entry `change` of the deletion of `key`. The caller then removes `key` from LATEST.
+    pub(super) fn put(
+        self,
+        batch: &mut dyn Batch,
+        key: &[u8],
+        log_key: &[u8],
+        change: &[u8],
+    ) -> Result<()> {
+        let Self { read, length } = self;
+        if read < length || length >= MIN_MOVED_BYTES && batch.keeps_without_copy(length) {
+            let keep = Keep {
+                tree: UNDO_LOG,
+                key: log_key,
+                head: &change[..change.len() - read],
+            };
+            return Ok(batch.put_and_keep(LATEST, key, &[], keep)?);
+        }
+        let tree = LATEST;
+        Ok(batch.put_copy(UNDO_LOG, log_key, change, Original { tree, key, length })?)
+    }
+}
 
 /// The deletion of one key.
 pub(super) struct Deletion<'a> {
     pub(super) key: &'a [u8],
-    /// The live record that is deleted, encoded.
+    /// The live record that is deleted, encoded. It lacks the last `unread` bytes of its value.
     pub(super) old: &'a [u8],
+    pub(super) unread: usize,
     /// The live record that is deleted, decoded.
     pub(super) replaced: VersionRecord<'a>,
     pub(super) revision: Revision,
@@ -29,23 +66,33 @@ impl<'a> Deletion<'a> {
     /// Describes the deletion of `key` from a store with this hash and usage.
     pub(super) fn new(
         key: &'a [u8],
-        old: &'a [u8],
+        found: &'a Peek<'_>,
         revision: Revision,
         action: Action,
         hash: u128,
         mut usage: Usage,
     ) -> Result<Self> {
+        let old = &*found.bytes;
+        let unread = found.length - old.len();
         let replaced = decode(LATEST, key, old)?;
-        usage.delete(key.len(), replaced.value.len());
+        usage.delete(key.len(), replaced.value.len() + unread);
         Ok(Self {
             key,
             old,
+            unread,
             replaced,
             revision,
             action,
             hash: hash.wrapping_sub(known_hash(key, &replaced)),
             usage,
         })
+    }
+
+    pub(super) fn undo(&self) -> Undo {
+        Undo {
+            read: self.old.len(),
+            length: self.old.len() + self.unread,
+        }
     }
 
     /// Replaces the content of `out` with the deletion's entry in DEAD.
@@ -60,7 +107,7 @@ impl<'a> Deletion<'a> {
             .ok_or_else(|| MvccError::damaged(LATEST, self.key, "invalid anchors"))
     }
 
-    /// Replaces the content of `out` with the deletion's entry in UNDO_LOG.
+    /// Replaces the content of `out` with the deletion's entry in UNDO_LOG, without the unread bytes.
     pub(super) fn change(&self, out: &mut Vec<u8>) {
         LogEntry::start(
             ChangeKind::Delete,

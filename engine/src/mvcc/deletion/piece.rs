@@ -11,9 +11,9 @@ use std::ops::{Bound, ControlFlow};
 use varve_types::Action;
 
 use super::one_key::Deletion;
-use crate::backend::{Batch, Bounds, Direction, Read, TreeId, is_empty};
+use crate::backend::{Batch, Bounds, Direction, Peek, Read, TreeId, is_empty};
 use crate::mvcc::LATEST;
-use crate::mvcc::entries::scan;
+use crate::mvcc::entries::{has_metadata, peek_scan, scan, whole_unless};
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::keys::Revision;
 use crate::mvcc::usage::Usage;
@@ -144,6 +144,7 @@ impl Piece {
     pub(super) fn walk(
         &self,
         stored: &dyn Read,
+        needs_values: bool,
         visit: &mut dyn FnMut(&Deletion<'_>) -> Flow,
     ) -> Result<()> {
         let changed = || MvccError::damaged(LATEST, &self.first, "deleted keys have changed");
@@ -153,7 +154,7 @@ impl Piece {
             Bound::Included(&self.first[..]),
             Bound::Excluded(&self.until[..]),
         );
-        scan(stored, LATEST, keys, Direction::Forward, &mut |key, old| {
+        let mut pass = |key: &[u8], old: Peek<'_>| {
             if rest.keys == 0 {
                 return Err(changed());
             }
@@ -161,11 +162,19 @@ impl Piece {
                 history: rest.history,
                 ..Usage::default()
             };
-            let deletion = Deletion::new(key, old, rest.revision, rest.action, rest.hash, usage)?;
+            let deletion = Deletion::new(key, &old, rest.revision, rest.action, rest.hash, usage)?;
             rest.pass(&deletion);
             flow = visit(&deletion)?;
             Ok(flow)
-        })?;
+        };
+        if needs_values {
+            let visit = &mut |key: &[u8], old: &[u8]| pass(key, Peek::whole(old));
+            scan(stored, LATEST, keys, Direction::Forward, visit)?;
+        } else {
+            peek_scan(stored, LATEST, keys, Direction::Forward, &mut |key, old| {
+                pass(key, whole_unless(stored, LATEST, key, old, has_metadata)?)
+            })?;
+        }
         if flow.is_continue() && rest.keys > 0 {
             return Err(changed());
         }

@@ -4,8 +4,9 @@
 use std::ops::{Bound, ControlFlow};
 
 use super::limits::PIECE_BYTES;
+use super::one_key::Undo;
 use super::piece::{self, Order, Piece};
-use crate::backend::{Batch, Direction, Original, Peek, Read, successor};
+use crate::backend::{Batch, Direction, Peek, Read, successor};
 use crate::mvcc::budget::StepBudget;
 use crate::mvcc::entries::peek_scan;
 use crate::mvcc::error::Result;
@@ -140,21 +141,16 @@ struct Rows<'p> {
 struct Change {
     log_key: LogKey,
     entry: Vec<u8>,
-    /// The deleted key and the length of its record, if `entry` ends with that record.
-    record: Option<(Vec<u8>, usize)>,
+    /// The deleted key and its record, if the entry ends with that record.
+    record: Option<(Vec<u8>, Undo)>,
 }
 
 impl Change {
     fn write(&self, batch: &mut dyn Batch) -> Result<()> {
-        let Some((key, length)) = &self.record else {
-            return Ok(batch.put_near(UNDO_LOG, &self.log_key, &self.entry)?);
-        };
-        let original = Original {
-            tree: LATEST,
-            key,
-            length: *length,
-        };
-        Ok(batch.put_copy(UNDO_LOG, &self.log_key, &self.entry, original)?)
+        match &self.record {
+            Some((key, undo)) => undo.put(batch, key, &self.log_key, &self.entry),
+            None => Ok(batch.put_near(UNDO_LOG, &self.log_key, &self.entry)?),
+        }
     }
 }
 
@@ -180,7 +176,7 @@ impl<'p> Rows<'p> {
             added_bytes: 0,
             freed_bytes: 0,
         };
-        piece.walk(stored, &mut |deletion| {
+        piece.walk(stored, false, &mut |deletion| {
             let key = deletion.key;
             let replaced = deletion.replaced;
             if key >= part.1 {
@@ -192,7 +188,7 @@ impl<'p> Rows<'p> {
                 rows.before.keys += 1;
                 return Ok(ControlFlow::Continue(()));
             }
-            rows.freed_bytes += key.len() + deletion.old.len();
+            rows.freed_bytes += key.len() + deletion.old.len() + deletion.unread;
             let leased = (replaced.lease != 0).then(|| leased_key(replaced.lease, key));
             rows.leased.extend(leased);
             if remains == Remains::Nothing {
@@ -205,9 +201,9 @@ impl<'p> Rows<'p> {
             // A compaction keeps a record that was replaced within its own revision.
             if remains == Remains::All || replaced.modified.main == deletion.revision.main {
                 deletion.tombstone(&mut tombstone)?;
-                rows.added_bytes += key.len() + tombstone.len();
+                rows.added_bytes += key.len() + tombstone.len() + deletion.unread;
                 rows.tombstones.push((key.to_vec(), tombstone));
-                record = Some((key.to_vec(), deletion.old.len()));
+                record = Some((key.to_vec(), deletion.undo()));
             } else {
                 change.truncate(change.len() - deletion.old.len());
             }

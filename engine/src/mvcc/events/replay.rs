@@ -12,12 +12,12 @@ use varve_types::{ApiError, EventRef, KeyRange};
 use super::event_of;
 use crate::backend::Direction;
 use crate::mvcc::UNDO_LOG;
-use crate::mvcc::entries::{decode_change, scan};
+use crate::mvcc::entries::{decode_change, peek_scan, whole_unless};
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::history::{live_record, version_at};
 use crate::mvcc::keys::Revision;
 use crate::mvcc::options::{EventLimits, EventsEnd};
-use crate::mvcc::record::ChangeKind;
+use crate::mvcc::record::{ChangeKind, LogEntry};
 use crate::mvcc::view::View;
 
 impl View {
@@ -54,7 +54,7 @@ impl View {
         let bounds = (Bound::Included(&start[..]), Bound::Unbounded);
         let mut bytes = 0;
         let mut scanned = 0;
-        let ended = scan(
+        let ended = peek_scan(
             read,
             UNDO_LOG,
             bounds,
@@ -71,13 +71,19 @@ impl View {
                     return Ok(ControlFlow::Break(()));
                 }
                 scanned += 1;
-                let change = decode_change(revision, entry)?;
+                // Events at the compacted revision get no previous value, because compaction
+                // removes those values.
+                let has_previous = prev_kv && revision.main > state.compacted;
+                let suffices = |bytes: &[u8]| {
+                    LogEntry::decode(bytes)
+                        .is_some_and(|it| !has_previous || !range.contains(it.key))
+                };
+                let entry = whole_unless(read, UNDO_LOG, key, entry, suffices)?;
+                let change = decode_change(revision, &entry.bytes)?;
                 if !range.contains(change.key) {
                     return Ok(ControlFlow::Continue(()));
                 }
-                // Events at the compacted revision get no previous value, because compaction
-                // removes those values.
-                let replaced = if prev_kv && revision.main > state.compacted {
+                let replaced = if has_previous {
                     change
                         .replaced()
                         .ok_or_else(|| MvccError::damaged(UNDO_LOG, key, "not a record"))?

@@ -22,11 +22,13 @@ use varve_types::fields::Field;
 
 use super::error::{MvccError, Result};
 use super::keys::LOADING;
+use super::record::LogEntry;
 use super::upgrade::StreamUpgrade;
 use super::view::View;
 use super::{DEAD, LATEST, LEASED, LEASES, META, TIMES, UNDO_LOG};
-use crate::backend::{ALL_KEYS, Applied, Backend, Direction, Entry, TreeId, first_key};
+use crate::backend::{ALL_KEYS, Applied, Backend, Batch, Direction, Entry, TreeId, first_key};
 use crate::mutations::{Mutation, is_on};
+use crate::tuning::MIN_DELTA_BYTES;
 use crate::varint;
 
 pub(super) use check::take_entry;
@@ -265,9 +267,32 @@ fn place(tree: u8) -> usize {
         .unwrap_or(ORDER.len())
 }
 
+/// Appends entries of UNDO_LOG. For each long record, names the next older and the newest version of its
+/// key, which are loaded already. So the versions of a key share their bases, as in the source.
+fn append_changes(batch: &mut dyn Batch, entries: &[Entry<'_>]) -> Result<()> {
+    let mut start = 0;
+    for (at, (log_key, entry)) in entries.iter().enumerate() {
+        if let Some(change) = LogEntry::decode(entry).filter(|it| it.undo.len() >= MIN_DELTA_BYTES)
+            && let Some(Some(record)) = change.replaced()
+        {
+            batch.append(
+                UNDO_LOG,
+                &entries[std::mem::replace(&mut start, at + 1)..at],
+            )?;
+            let like = [
+                (UNDO_LOG, &record.modified.log_key()[..]),
+                (LATEST, change.key),
+            ];
+            batch.put_like(UNDO_LOG, log_key, entry, change.undo.len(), &like)?;
+        }
+    }
+    Ok(batch.append(UNDO_LOG, &entries[start..])?)
+}
+
 /// Loads chunks into an empty backend.
 pub struct SnapshotSink {
     backend: Arc<dyn Backend>,
+    stores_deltas: bool,
     check: SnapshotCheck,
     upgrade: StreamUpgrade,
     /// An opaque id that the caller gave the snapshot. It is saved with the load's progress, and returned
@@ -300,6 +325,7 @@ impl SnapshotSink {
             }
         }
         Ok(Self {
+            stores_deltas: backend.value_stats().stores_deltas,
             backend,
             check: SnapshotCheck::default(),
             upgrade: StreamUpgrade::default(),
@@ -319,6 +345,7 @@ impl SnapshotSink {
         };
         let (check, label) = progress;
         let sink = Self {
+            stores_deltas: backend.value_stats().stores_deltas,
             backend,
             check,
             upgrade: StreamUpgrade::default(),
@@ -355,7 +382,10 @@ impl SnapshotSink {
         })?;
         check.follows(None)?;
         for (tree, entries) in &parts {
-            batch.append(*tree, entries)?;
+            match *tree {
+                UNDO_LOG if self.stores_deltas => append_changes(&mut *batch, entries)?,
+                tree => batch.append(tree, entries)?,
+            }
         }
         if !check.is_complete {
             // The saved progress has no field for the size totals of a format upgrade. So after a

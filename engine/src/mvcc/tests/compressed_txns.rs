@@ -54,7 +54,7 @@ const BUSY: Load = Load {
 impl Bench {
     /// Returns a store in which the key `a` has a plain object at revision 2.
     fn with_object() -> (Self, Arc<dyn Backend>) {
-        let engine: Arc<dyn Backend> = Arc::new(Memory::new());
+        let engine = Engine::new(crate::btree::NAME).backend();
         let mut bench = Self::on(Arc::clone(&engine));
         let value = object(0, 0);
         bench.put_with(PutRequest::new(b"a", &value)).unwrap();
@@ -183,7 +183,7 @@ fn a_busy_store_compresses_no_value_itself_but_keeps_those_short_that_came_compr
     let before = bench.store.view().stored_bytes().unwrap();
     (1..=10).for_each(|version| bench.update_to(&object(0, version), BUSY));
     let added = bench.store.view().stored_bytes().unwrap() - before;
-    assert!(added < 3000, "{added}");
+    assert!(added < 2000, "{added}");
     bench.update_to(&text(1, 20_000), BUSY);
     let unrelated = object(2, 0);
     let creation = update(b"b", 0, &unrelated);
@@ -211,7 +211,7 @@ fn a_damaged_former_version_gives_no_delta_and_no_value() {
             let txn = update(b"a", bench.revision(), &value);
             let body = bench.compress(&txn).unwrap();
             decay(&*engine, offset);
-            let mut bench = Bench::with_deltas(&engine);
+            let mut bench = ManuallyDrop::new(Bench::with_deltas(&engine));
             assert_eq!(bench.compress(&txn), None);
             let error = bench.run_body(&body, Load { is_busy, ..BUSY });
             let is_damage = match error.unwrap_err() {

@@ -4,6 +4,7 @@ mod commands;
 mod compaction;
 mod compressed_txns;
 mod deletions;
+mod deltas;
 mod engines;
 mod history;
 mod import;

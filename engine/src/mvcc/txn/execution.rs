@@ -120,7 +120,13 @@ fn execute(
             RequestOp::Range(request) => {
                 writer.counts.ranges += 1;
                 let at = ReadAt::new(request.revision, &writer.state, writer.wrote())?;
-                ResponseOp::Range(read_within(&*writer.batch, at, request, budget)?)
+                match read_within(&*writer.batch, at, request, budget) {
+                    Err(MvccError::Backend(error)) if writer.as_etcd && error.is_damage() => {
+                        budget.is_damaged = true;
+                        continue;
+                    }
+                    response => ResponseOp::Range(response?),
+                }
             }
             RequestOp::Txn(nested) => {
                 ResponseOp::Txn(execute(writer, nested, values, steps, budget)?)

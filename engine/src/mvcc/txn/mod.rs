@@ -21,7 +21,7 @@ pub(super) use self::compression::CompressedValue;
 pub use self::compression::CompressedValues;
 pub(super) use self::execution::apply;
 use super::budget::StepBudget;
-use super::entries::{decode, has_metadata, key_value, peek_range, range_sums, whole_unless};
+use super::entries::{decode, has_fields, key_value, peek_range, range_sums, whole_unless};
 use super::error::{MvccError, Result};
 use super::range::{self, ReadAt};
 use super::reply::{PreviousValues, ReplyBudget};
@@ -109,7 +109,7 @@ fn holds(read: &dyn Read, compare: &Compare<'_>, budget: &mut StepBudget) -> Res
         if budget.is_spent() {
             return Err(ApiError::TxnReadsTooMuch.into());
         }
-        let suffices = |bytes: &[u8]| !needs_value && has_metadata(bytes);
+        let suffices = |bytes: &[u8]| !needs_value && has_fields(bytes);
         let found = whole_unless(read, LATEST, key, found, suffices)?;
         let record = decode(LATEST, key, &found.bytes)?;
         budget.spend(if needs_value { record.value.len() } else { 0 });

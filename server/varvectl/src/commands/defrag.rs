@@ -6,6 +6,8 @@ use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::endpoint::asked_endpoints;
+use super::http;
+use super::load::{self, ClusterLoad};
 use crate::arguments::DefragArgs;
 use crate::failure::{CtlResult, exit_unless};
 use crate::output::{note, say};
@@ -28,8 +30,11 @@ pub(super) async fn run(args: &DefragArgs, settings: &Settings) -> CtlResult {
     let mut has_failed = false;
     for endpoint in endpoints {
         let sizes = async || {
-            let status = client.status(&endpoint).await.ok()?.body;
-            Some((status.db_size as u64, status.db_size_in_use as u64))
+            let status = client.status(&endpoint).await.ok()?;
+            let reported = (status.body.db_size, status.body.db_size_in_use);
+            let on_disk = sizes_on_disk(settings, &endpoint, status.header.member_id).await;
+            let (file, used) = on_disk.unwrap_or(reported);
+            Some((file as u64, used as u64))
         };
         let outcome = tokio::select! {
             done = client.defragment(&endpoint) => done.map(drop).map_err(|error| error.to_string()),
@@ -46,6 +51,17 @@ pub(super) async fn run(args: &DefragArgs, settings: &Settings) -> CtlResult {
         }
     }
     exit_unless(!has_failed)
+}
+
+/// Returns the size of a member's file and its bytes in use. The status may report more, to warn of
+/// the quota.
+async fn sizes_on_disk(settings: &Settings, endpoint: &str, id: u64) -> Option<(i64, i64)> {
+    let reply = http::send(settings, endpoint, load::REQUEST, "")
+        .await
+        .ok()?;
+    let load = ClusterLoad::parse(&reply.body).ok()?;
+    let member = load.members.iter().find(|member| member.id == id)?;
+    Some((member.db_size, member.db_size_in_use))
 }
 
 /// Draws a progress bar if standard error is a terminal. `sizes` returns the store's file size and

@@ -1,3 +1,4 @@
+mod damage;
 mod sweeps;
 
 use std::path::Path;
@@ -51,8 +52,15 @@ impl Bench {
     }
 
     fn bases(&self) -> u64 {
-        let first = bases::key_of(0);
-        let bounds = (Bound::Included(&first[..]), Bound::Unbounded);
+        self.entries_between(&bases::key_of(0), &bases::key_of_copy(0))
+    }
+
+    fn copies(&self) -> u64 {
+        self.entries_between(&bases::key_of_copy(0), &[u8::MAX])
+    }
+
+    fn entries_between(&self, first: &[u8], end: &[u8]) -> u64 {
+        let bounds = (Bound::Included(first), Bound::Excluded(end));
         let snapshot = self.engine.snapshot().unwrap();
         snapshot.sums(OWN_TREE, bounds).unwrap().entries
     }
@@ -145,7 +153,7 @@ fn similar_values_share_a_delta_base_across_versions_and_keys() {
     for number in 0..100_u8 {
         let key = [number % 20];
         bench.put(&key, &object(u64::from(number % 2), number.into()));
-        assert!(bench.stored(NEWEST, &key).len() < 70);
+        assert!(bench.stored(NEWEST, &key).len() < 100);
     }
     assert_eq!(bench.bases(), 2);
     assert_eq!(bench.store.value_stats().deltas, 100);
@@ -271,8 +279,8 @@ fn compressed_values_delta_bases_and_the_counters_of_bases_encode_to_their_golde
     let bench = Bench::new(Method::Delta);
     bench.put(b"key", &[7; 2000]);
     let checksum = crc32c::crc32c(&[7; 2000]);
-    // A literal of 40 bytes, a copy of 1960, and an empty literal.
-    let delta = [&[40], &[7; 40][..], &[0xd0, 0x1e, 0]].concat();
+    // A literal of 64 bytes, a copy of 1936, and an empty literal.
+    let delta = [&[64], &[7; 64][..], &[0xa0, 0x1e, 0]].concat();
     let seeded = crc32c::crc32c_append(checksum, &delta).to_le_bytes();
     let expected = [&[131, 0xd0, 0x0f, 1], &seeded[..], &delta].concat();
     assert_eq!(bench.stored(NEWEST, b"key"), expected);
@@ -285,6 +293,7 @@ fn compressed_values_delta_bases_and_the_counters_of_bases_encode_to_their_golde
     let (_, head) = bases::BaseHeader::encode_plain(1, &[7; 2000]);
     assert_eq!(head, [&base[..7], &[0]].concat());
     let ledger = [2, 0, base.len() as u64, 0].map(u64::to_le_bytes).concat();
+    let ledger = [ledger, vec![1]].concat();
     assert_eq!(bench.stored(OWN_TREE, b"compressed values"), ledger);
 }
 

@@ -237,6 +237,8 @@ fn random_changes_and_sweeps_lose_no_value() {
             }
         }
         let read = bench.reopened().store.snapshot().unwrap();
+        let scanned = plain_sums(&*read, NEWEST, ALL_KEYS).unwrap();
+        assert_eq!(read.sums(NEWEST, ALL_KEYS).unwrap(), scanned);
         for ((tree, key), value) in &model {
             assert!(
                 *read.get(*tree, key).unwrap().unwrap() == **value,

@@ -14,15 +14,9 @@ pub(super) fn storage(page: &mut Page, service: &Service) {
     let disk = service.identity.disk;
     let fallback = u8::from(service.identity.disk_fallback);
     let in_use = service.node.view().bytes_in_use();
-    // etcd's quota alert compares the reported size with the quota. So report at least the bytes in
-    // use, even if the file is smaller.
-    let least = match quota {
-        0 => 0,
-        _ if service.node.is_quota_used_up() => in_use.max(quota),
-        _ => in_use,
-    };
+    let reported = service.reported_sizes();
     let values = service.node.backend().value_stats();
-    let size = stats.file_bytes.max(least);
+    let size = reported.file_bytes;
     let quota = if quota == 0 { -1.0 } else { quota as f64 };
     let left = match get(&service.metrics.quota_seconds_left) {
         u64::MAX => "+Inf".to_owned(),
@@ -33,7 +27,7 @@ pub(super) fn storage(page: &mut Page, service: &Service) {
             "Size of the database file in bytes, or the quota usage if that is larger.";
         gauge "etcd_debugging_mvcc_db_total_size_in_bytes" = size,
             "Older name of etcd_mvcc_db_total_size_in_bytes.";
-        gauge "etcd_mvcc_db_total_size_in_use_in_bytes" = stats.used_bytes.max(least),
+        gauge "etcd_mvcc_db_total_size_in_use_in_bytes" = reported.used_bytes,
             "Total size of the underlying database logically in use in bytes.";
         gauge "varve_store_file_bytes" = stats.file_bytes, "Size of the store's file.";
         gauge "varve_store_dead_bytes" = values.dead_bytes,

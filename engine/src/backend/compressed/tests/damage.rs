@@ -1,0 +1,110 @@
+//! The number of values that one damaged byte costs.
+
+use super::*;
+use crate::disk::{Disk, OpenMode};
+use crate::tuning::MAX_UNCOPIED_KEYS;
+
+/// Returns a value of one of 20 kinds. The even keys share one kind.
+fn value(key: u8) -> Vec<u8> {
+    let kind = u64::from(key % 2 * (key % 38));
+    [object(kind, 0), noise(150, 256, key.into())].concat()
+}
+
+#[test]
+fn a_damaged_byte_among_the_values_costs_at_most_eight_keys() {
+    let path = Path::new("/store");
+    let open = |disk: &SimDisk, tag| {
+        let tree = Btree::open(disk, path, Options { map_bytes: 1 << 28 }).unwrap();
+        let engine: Arc<dyn Backend> = Arc::new(tree);
+        let store = wrap_as(engine.clone(), Method::Delta, tag).unwrap();
+        Bench { engine, store }
+    };
+    for tag in [None, Some([9; 16])] {
+        let disk = SimDisk::new();
+        let bench = open(&disk, tag);
+        (0..=u8::MAX).for_each(|key| bench.put(&[key], &value(key)));
+        assert_eq!((bench.bases(), bench.copies()), (20, 1));
+        let first_base = bench.stored(OWN_TREE, &bases::key_of(1));
+        bench.store.checkpoint().unwrap();
+        drop(bench);
+        let file = disk.open(path, OpenMode::Existing).unwrap();
+        let mut bytes = vec![0; file.len().unwrap() as usize];
+        file.read_at(&mut bytes, 0).unwrap();
+        drop(file);
+        let start = bytes.windows(100).position(|it| it == &first_base[10..110]);
+        let start = start.unwrap() as u64;
+        let losses = (start..start + 40_000).step_by(499).map(|at| {
+            disk.corrupt(path, at, 4).unwrap();
+            let bench = open(&disk, tag);
+            let is_lost = |key: &u8| match bench.get(&[*key]) {
+                Ok(found) => {
+                    assert!(found == value(*key), "byte {at}");
+                    false
+                }
+                Err(error) => error.is_damage(),
+            };
+            let lost = (0..=u8::MAX).filter(is_lost).count();
+            assert!(bench.store.damage().places > 0, "byte {at}");
+            drop(bench);
+            disk.corrupt(path, at, 4).unwrap();
+            lost
+        });
+        let worst = losses.max().unwrap();
+        assert!((2..=MAX_UNCOPIED_KEYS.into()).contains(&worst), "{worst}");
+    }
+}
+
+#[test]
+fn a_base_gets_a_copy_with_its_ninth_key_and_loses_it_with_its_last() {
+    let bench = Bench::new(Method::Delta);
+    for version in 0..3 {
+        (0..MAX_UNCOPIED_KEYS).for_each(|key| bench.put(&[key], &object(0, version)));
+    }
+    bench.vacuum();
+    assert_eq!(bench.copies(), 0);
+    let mut dropped = bench.store.begin().unwrap();
+    dropped.put(NEWEST, b"ninth", &object(0, 0)).unwrap();
+    drop(dropped);
+    bench.put(b"ninth", &object(0, 0));
+    let copy = bench.stored(OWN_TREE, b"e\0\0\0\0\0\0\0\x01");
+    assert_eq!(copy, bench.stored(OWN_TREE, &bases::key_of(1)));
+    change(&*bench.engine, |batch| {
+        batch.put(OWN_TREE, &bases::key_of(1), b"\0bad").unwrap()
+    });
+    let bench = bench.reopened();
+    assert_eq!(bench.get(b"ninth").unwrap(), object(0, 0));
+    assert_eq!(bench.store.damage().places, 1);
+    bench.store.check().unwrap_err();
+    change(&*bench.store, |batch| {
+        batch.delete_range(NEWEST, ALL_KEYS).unwrap();
+    });
+    bench.vacuum();
+    assert_eq!((bench.bases(), bench.copies()), (0, 0));
+}
+
+#[test]
+fn a_vacuum_adds_the_headers_and_copies_that_an_older_store_lacks() {
+    let old = Bench::on(Arc::new(Memory::new()), Method::Delta);
+    (0..=MAX_UNCOPIED_KEYS).for_each(|key| old.put(&[key], &object(0, key.into())));
+    let bench = Bench::new(Method::Delta);
+    change(&*bench.engine, |batch| {
+        for tree in [NEWEST, OWN_TREE] {
+            let visit = &mut |key: &[u8], stored: &[u8]| {
+                batch.put(tree, key, stored).unwrap();
+                ControlFlow::Continue(())
+            };
+            let read = old.engine.snapshot().unwrap();
+            read.scan(tree, ALL_KEYS, Direction::Forward, visit)
+                .unwrap();
+        }
+        assert!(batch.delete(OWN_TREE, &bases::key_of_copy(1)).unwrap());
+    });
+    let bench = bench.reopened();
+    assert!(!has_plain_sums(&*bench.store.snapshot().unwrap()).unwrap());
+    bench.vacuum();
+    let read = bench.store.snapshot().unwrap();
+    assert!(has_plain_sums(&*read).unwrap());
+    assert_eq!(read.sums(NEWEST, ALL_KEYS).unwrap().bytes, 9 * 2001);
+    assert_eq!(bench.copies(), 1);
+    bench.store.check().unwrap();
+}
