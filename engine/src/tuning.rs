@@ -286,7 +286,7 @@ pub(crate) const MAX_BASE_BYTES: usize = 2 << 20;
 /// A value becomes a new delta base if every candidate delta is longer than this percentage of the
 /// value, plus [`DELTA_SLACK_BYTES`]. A lower percentage makes more bases, which cost time and cache.
 /// A higher one makes each later version longer.
-pub(crate) const DELTA_PERCENT: usize = 16;
+pub(crate) const DELTA_PERCENT: usize = 10;
 
 /// Further bytes that a delta may have. A base costs some bytes besides its content, and pays off
 /// only if its value is updated. Many short values never are, such as Kubernetes events.
@@ -305,11 +305,11 @@ pub(crate) const SIMILAR_BASES: usize = 2;
 pub(crate) const MAX_COMPRESSED_PERCENT: usize = 67;
 
 /// A delta base is stored a second time once more keys than this share it. So damage to one base
-/// costs at most this many keys.
-pub(crate) const MAX_UNCOPIED_KEYS: u8 = 8;
+/// costs at most this many keys, and damage to a leaf of bases about as many as to a leaf of keys.
+pub(crate) const MAX_UNCOPIED_KEYS: u8 = 2;
 
 /// Maximum memory for decoded delta bases in each store.
-pub(crate) const BASE_CACHE_BYTES: usize = 24 << 20;
+pub(crate) const BASE_CACHE_BYTES: usize = 32 << 20;
 
 /// Maximum memory for the delta bases that a scrub or a check decodes for itself.
 pub(crate) const SCRUB_BASE_CACHE_BYTES: usize = 4 << 20;

@@ -420,8 +420,8 @@ impl KvSnapshot {
     }
 
     /// Returns the number of entries in `range`, and their bytes. The B+tree answers in O(log n).
-    /// If the map has ever had a compressed value, the range is scanned instead, because the result
-    /// counts uncompressed bytes.
+    /// The result counts uncompressed bytes. So the range is scanned instead if the map has LZ4
+    /// values.
     ///
     /// # Errors
     /// Those [of reads](super::DbError#errors-of-reads).

@@ -18,7 +18,7 @@ pub struct Options {
     /// Deleting a range then scans it.
     pub engine: String,
     /// The options of the storage engine. Compression concerns only new values, and may differ at
-    /// each open. Once a store has compressed values, the sums of a range
+    /// each open. Once a store has LZ4 values, the sums of a range
     /// ([`Kv`](super::KvSnapshot::sums), [`Db`](crate::mvcc::View::live_sums)) take a scan.
     /// Releases up to 0.3.0 cannot read a `Kv` that has had compression, or a `Db` that has had
     /// deltas. A backup that is made without compression has none of these restrictions.

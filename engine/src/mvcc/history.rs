@@ -186,7 +186,12 @@ pub(super) fn walk_latest_from(
         return Ok(None);
     }
     if let KeyRange::One(key) = range {
-        if let Some(bytes) = read.get(LATEST, key)? {
+        let found = if walk.needs_values {
+            read.get(LATEST, key)?
+        } else {
+            peek(read, LATEST, key, has_fields)?.map(|found| found.bytes)
+        };
+        if let Some(bytes) = found {
             // There is only one visit, so a `Break` changes nothing.
             let _ = visit(key, &decode(LATEST, key, &bytes)?)?;
         }

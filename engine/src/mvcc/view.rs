@@ -316,8 +316,7 @@ impl View {
     }
 
     /// Returns number and size of the live keys of `range`, in O(log n) on the B+tree. The size is that before
-    /// compression. A store with LZ4 values scans the range for it, and so does one with deltas of release 0.4.0 until
-    /// its next vacuum. [`View::count`] never does.
+    /// compression. A store with LZ4 values scans the range for it. [`View::count`] never does.
     ///
     /// # Errors
     /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).

@@ -8,7 +8,7 @@
 
 use varve_types::{Action, ApiError, ClusterVersion, KeyValue, NodePut, PutRequest};
 
-use super::deletion::{DeletionLimits, MaskedBatch, Recount, Survey, Victims};
+use super::deletion::{DeletionLimits, MaskedBatch, PackedPeeks, Recount, Survey};
 use super::entries::{complete_if_intact, decode, has_metadata, whole_unless};
 use super::error::{MvccError, Result};
 use super::events::EventCollector;
@@ -30,7 +30,7 @@ use crate::backend::{Batch, Encoding, Keep, Peek};
 pub(super) struct Scratch {
     pub(super) record: Vec<u8>,
     pub(super) change: Vec<u8>,
-    pub(super) deletions: Victims,
+    pub(super) deletions: PackedPeeks,
 }
 
 /// The version of a key that a put replaces.

@@ -13,7 +13,7 @@ use varve_engine::mvcc::{SnapshotFileReader, SnapshotFileWriter, SnapshotSource}
 use varve_engine::wal::WalConfig;
 use varve_types::{KeyRange, KeyValue};
 
-const RELEASES: [&str; 4] = ["9d6d053", "6837613", "store-3", "deltas-1"];
+const RELEASES: [&str; 5] = ["9d6d053", "6837613", "store-3", "deltas-1", "store-4"];
 
 fn options() -> Options {
     Options {

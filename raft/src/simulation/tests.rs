@@ -49,7 +49,7 @@ fn at_least(report: &Report, least: &[(&str, u64)]) {
 
 #[test]
 fn without_faults_every_request_is_answered() {
-    let report = runs(Profile::Fair, 6);
+    let report = runs(Profile::Fair, 8);
     at_least(
         &report,
         &[("put done", 300), ("linearizable read done", 150)],

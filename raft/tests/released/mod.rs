@@ -253,6 +253,29 @@ fn a_directory_of_cluster_version_6_with_deltas_opens_with_all_its_data() {
     }
 }
 
+/// The fixture is one of three members, which was killed. Its store has format 4 and plain bases.
+/// The last version of each key exists only in a compressed transaction.
+#[test]
+fn a_directory_of_cluster_version_7_opens_with_all_its_data() {
+    let release = Release {
+        commit: "log-6",
+        ..RELEASES[2]
+    };
+    let folder = tempfile::tempdir().unwrap();
+    Archive::new(release.file("killed.tar"))
+        .unpack(&folder)
+        .unwrap();
+    assert_eq!(log_format(folder.path()), 6);
+    let view = open_stopped(&config(folder.path())).unwrap().0.view();
+    view.check().unwrap();
+    for number in 0..100 {
+        let key = format!("k{number:02}");
+        let lines = String::from_iter((0..200).map(|line| format!("line {line}\n")));
+        let value = view.get(key.as_bytes(), |kv| kv.value.to_vec()).unwrap();
+        assert_eq!(value, Some(format!("{lines}{key} version 4").into_bytes()));
+    }
+}
+
 /// Each upgrade step is durable when it returns, so the test covers every state that a killed
 /// process can leave.
 #[test]

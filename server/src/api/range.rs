@@ -82,6 +82,10 @@ impl RangeReply {
             if self.view.is_none() {
                 tokio::task::yield_now().await;
             }
+            let mut _permit = None;
+            if !request.range_end.is_empty() && service.node.view().may_wait(None) {
+                _permit = Some(service.memory.cold_scans.wait(1).await);
+            }
             let first = self.view.take();
             let position = &mut self.position;
             let end = service.range_piece(first.as_ref(), &request, position, |kv| {

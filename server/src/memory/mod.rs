@@ -54,6 +54,9 @@ pub(crate) const NO_ROOM_FOR_REPLY: &str =
 const MAX_LONG_READS: usize = 4;
 /// Limit of values that are read from the disk at a time. Each occupies a thread.
 const MAX_COLD_READS: usize = 32;
+/// Limit of lists that read from the disk at a time. With the expensive reads, they leave some of the
+/// runtime's blocking threads free.
+const MAX_COLD_SCANS: usize = 6;
 
 /// The memory for the clients of a node.
 pub struct ClientMemory {
@@ -72,6 +75,8 @@ pub struct ClientMemory {
     pub(crate) long_reads: PermitPool,
     /// The semaphore that limits concurrent single-key reads that must fetch their value from the disk.
     pub(crate) cold_reads: PermitPool,
+    /// The semaphore that limits concurrent steps of lists that may wait for the disk.
+    pub(crate) cold_scans: PermitPool,
     /// The semaphore that limits how many `/v2` watches read their events at a time.
     pub(crate) changes: PermitPool,
     /// The semaphore that limits the memory of long-lived streams, at one KiB per permit. They may hold three
@@ -97,6 +102,7 @@ impl ClientMemory {
             large_replies: PermitPool::new(replies.min(4 * MAX_REPLY_BYTES) >> 10),
             long_reads: PermitPool::new((total / LONG_READ_BYTES).min(MAX_LONG_READS)),
             cold_reads: PermitPool::new(MAX_COLD_READS),
+            cold_scans: PermitPool::new(MAX_COLD_SCANS),
             changes: PermitPool::new(replies / CHANGES_BYTES),
             streams: PermitPool::new((total / 2 / 4 * 3) >> 10),
         })

@@ -48,7 +48,8 @@ async fn sizes(client: &Client, endpoint: &str) -> (i64, i64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn defrag_shrinks_the_store_file_and_keeps_the_data() {
-    let cluster = Cluster::start(1, &[]);
+    // Without a quota, the status has the size on disk.
+    let cluster = Cluster::start(1, &["--quota-backend-bytes=-1"]);
     let endpoint = cluster.members[0].endpoint();
     let client = patient(&endpoint);
     for number in 0..KEYS {

@@ -238,6 +238,25 @@ impl BaseCache {
         loader.load(id, MAX_ANCESTORS)
     }
 
+    /// Returns the stored form of a base from the first place at which it is intact.
+    pub(super) fn intact_form(&self, read: &(impl Read + ?Sized), id: BaseId) -> Option<Vec<u8>> {
+        let loader = Loader {
+            cache: self,
+            read,
+            on_damage: &|_| (),
+        };
+        [key_of(id), key_of_copy(id)].iter().find_map(|key| {
+            let stored = match read.get(OWN_TREE, key) {
+                Ok(stored) => stored?.into_owned(),
+                Err(_) => read.get_unverified(OWN_TREE, key)?,
+            };
+            let is_intact = loader
+                .decode(id, Cow::Borrowed(&stored), MAX_ANCESTORS)
+                .is_ok();
+            is_intact.then_some(stored)
+        })
+    }
+
     pub(super) fn insert(&self, base: Base) {
         self.bases.insert(base.header.id, base);
     }

@@ -34,7 +34,7 @@
 //! 3. Damaged bytes in a base or a delta give an error, never a wrong value.
 //! 4. After any finding of damage, no new value depends on an older base. Its cached copy may be the
 //!    only intact one, and the place of the damage does not tell which bases it has hit.
-//! 5. A base that serves more than 8 keys is stored twice.
+//! 5. A base that serves more than 2 keys is stored twice.
 
 mod bases;
 mod composition;
@@ -391,6 +391,8 @@ struct Sweeps {
     /// Whether the engine's vacuum of all free space is to follow the requested sweep.
     then_vacuum: bool,
     is_running: bool,
+    /// Whether a sweep has begun since the store was opened.
+    has_begun: bool,
 }
 
 /// An engine whose users see only plain values.
@@ -451,7 +453,13 @@ impl Engine {
         let ledger = self.ledger();
         let may_free = ledger.base_bytes().min(ledger.dropped_bytes) > 0;
         let used_bytes = || self.inner.stats().used_bytes;
-        may_free && (self.inner.lacks_room() || sweep::is_due(&ledger, used_bytes(), is_idle))
+        let lacks_headers = !ledger.has_plain_sums
+            && ledger.base_bytes() > 0
+            && self.layer.codec.method == Method::Delta
+            && self.inner.name() == BTREE;
+        lacks_headers && !lock(&self.sweeps).has_begun
+            || may_free
+                && (self.inner.lacks_room() || sweep::is_due(&ledger, used_bytes(), is_idle))
     }
 }
 

@@ -68,16 +68,37 @@ impl<T: Deref<Target: Read>> Compressed<T> {
         decoded.ok_or_else(|| self.damaged(tree, key))
     }
 
-    /// Returns a value that lies among damaged bytes, if it is a delta and matches the checksum in
+    /// Returns a stored value that lies among damaged bytes, if it is a delta and matches the checksum in
     /// its leaf. A page holds many times more deltas than plain values, and they must not all be lost.
     #[cold]
-    fn salvage(&self, tree: TreeId, key: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn salvage(&self, tree: TreeId, key: &[u8]) -> Option<Vec<u8>> {
         self.delta_in(tree, &self.inner.peek(tree, key).ok()??)?;
         let stored = self.inner.get_unverified(tree, key)?;
-        let mut value = Vec::new();
         let encoded = self.codec().encoded(tree, &stored)?;
-        self.decode(tree, key, encoded, &mut value).ok()?;
-        Some(value)
+        self.decode(tree, key, encoded, &mut Vec::new()).ok()?;
+        Some(stored)
+    }
+
+    /// Continues a scan that has met damage after `done` entries. Gets each further value alone.
+    #[cold]
+    fn scan_past_damage(
+        &self,
+        tree: TreeId,
+        bounds: Bounds<'_>,
+        direction: Direction,
+        mut done: usize,
+        visit: &mut Visitor<'_>,
+    ) -> Result<()> {
+        let mut failed = Ok(());
+        (self.inner).peek_scan(tree, bounds, direction, &mut |key, _| {
+            if let Some(left) = done.checked_sub(1) {
+                done = left;
+                return ControlFlow::Continue(());
+            }
+            let value = self.get(tree, key).map(Option::unwrap_or_default);
+            break_on_error(value.map(|value| visit(key, &value)), &mut failed)
+        })?;
+        failed
     }
 
     /// Parses the first bytes of a stored value, and passes its uncompressed prefixes (heads) to
@@ -240,9 +261,7 @@ impl<T: Deref<Target: Read>> Compressed<T> {
 impl<T: Deref<Target: Read>> Read for Compressed<T> {
     fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
         let found = match self.inner.get(tree, key) {
-            Err(error) if error.is_damage() => {
-                return Ok(Some(self.salvage(tree, key).ok_or(error)?.into()));
-            }
+            Err(error) if error.is_damage() => Some(self.salvage(tree, key).ok_or(error)?.into()),
             found => found?,
         };
         let Some(encoded) = found.as_ref().and_then(|it| self.codec().encoded(tree, it)) else {
@@ -262,15 +281,21 @@ impl<T: Deref<Target: Read>> Read for Compressed<T> {
     ) -> Result<()> {
         let mut value = Vec::new();
         let mut failed = Ok(());
-        self.inner
-            .scan(tree, bounds, direction, &mut |key, stored| {
-                let Some(encoded) = self.codec().encoded(tree, stored) else {
-                    return visit(key, stored);
-                };
-                let decoded = self.decode(tree, key, encoded, &mut value);
-                break_on_error(decoded.map(|()| visit(key, &value)), &mut failed)
-            })?;
-        failed
+        let mut done = 0;
+        let scanned = (self.inner).scan(tree, bounds, direction, &mut |key, stored| {
+            done += 1;
+            let Some(encoded) = self.codec().encoded(tree, stored) else {
+                return visit(key, stored);
+            };
+            let decoded = self.decode(tree, key, encoded, &mut value);
+            break_on_error(decoded.map(|()| visit(key, &value)), &mut failed)
+        });
+        match scanned {
+            Err(error) if error.is_damage() => {
+                self.scan_past_damage(tree, bounds, direction, done, visit)
+            }
+            scanned => scanned.and(failed),
+        }
     }
 
     fn peek(&self, tree: TreeId, key: &[u8]) -> Result<Option<Peek<'_>>> {

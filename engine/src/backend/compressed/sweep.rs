@@ -6,7 +6,8 @@
 //! marked base. Counting references instead would write a counter for each put, and one wrong count
 //! would lose values.
 //!
-//! On its way, a sweep gives the values and bases of release 0.4.0 their headers and copies.
+//! On its way, a sweep gives the values and bases of release 0.4.0 their headers and copies. After
+//! a finding of damage, it also moves the intact deltas and bases out of the damaged pages.
 //!
 //! Invariants:
 //! 1. A base is removed only after all values were read and none referred to it. A damaged value
@@ -58,8 +59,9 @@ pub(super) struct Findings {
     pub(super) unused: Vec<BaseId>,
     /// The bases that need a copy.
     pub(super) shared: Vec<BaseId>,
-    /// The live values that must be put again, to get their header.
-    pub(super) headerless: Vec<(TreeId, Vec<u8>)>,
+    /// The encoded values and the bases that may have to be put again: they lack their header, or
+    /// may lie in a damaged page.
+    pub(super) doubtful: Vec<(TreeId, Vec<u8>)>,
 }
 
 /// The progress of a sweep.
@@ -76,6 +78,8 @@ pub(super) struct Place {
     kept_bytes: u64,
     /// Whether all encoded live values so far were put again.
     pub(super) adds_headers: bool,
+    /// Whether the store has damage.
+    pub(super) repairs: bool,
 }
 
 /// Returns whether a sweep of unused bases is worthwhile in a store of `used_bytes`.
@@ -102,6 +106,7 @@ impl Place {
             before: *ledger,
             kept_bytes: 0,
             adds_headers: !ledger.has_plain_sums,
+            repairs: false,
         }
     }
 
@@ -176,8 +181,9 @@ impl Place {
                         marks.add(base, is_live.into());
                     }
                     *budget -= 1;
-                    if self.adds_headers && is_live && !store.is_as_it_is(tree, &stored) {
-                        findings.headerless.push((tree, key.to_vec()));
+                    let is_doubtful = self.repairs || self.adds_headers && is_live;
+                    if is_doubtful && !store.is_as_it_is(tree, &stored) {
+                        findings.doubtful.push((tree, key.to_vec()));
                         *budget = budget.saturating_sub(stored.length / SWEEP_ENTRY_BYTES);
                     }
                     self.span = (*budget == 0).then(|| (key.to_vec(), last.clone()));
@@ -198,9 +204,10 @@ impl Place {
         &mut self,
         store: &Store<'_>,
         marks: &mut Marks,
-        budget: usize,
+        mut budget: usize,
         findings: &mut Findings,
     ) -> Result<()> {
+        let is_doubtful = self.repairs || self.adds_headers;
         let first = bases::key_of(0);
         let end = bases::key_of(self.bases_from);
         let bounds = (Included(&first[..]), Excluded(&end[..]));
@@ -208,7 +215,9 @@ impl Place {
         (store.inner).peek_scan(OWN_TREE, bounds, Direction::Backward, &mut |key, stored| {
             let ids = bases::id_of(key).zip(bases::parent_of(&stored.bytes));
             found.push((ids, stored.length));
-            break_if(found.len() == budget)
+            let read = usize::from(is_doubtful) * stored.length;
+            budget = budget.saturating_sub(1 + read / SWEEP_ENTRY_BYTES);
+            break_if(budget == 0)
         })?;
         // An engine may count the pages that a batch frees only from the next batch on. So the
         // sweep finishes with a step that removes nothing.
@@ -217,11 +226,20 @@ impl Place {
             let (id, parent) = ids.ok_or_else(|| corrupt("a base is invalid"))?;
             if let Some(keys) = marks.keys(id) {
                 marks.add(parent, keys);
-                let copy = store.inner.peek(OWN_TREE, &bases::key_of_copy(id))?;
-                self.kept_bytes += (length + copy.as_ref().map_or(0, |it| it.length)) as u64;
-                if copy.is_none() && keys > MAX_UNCOPIED_KEYS {
-                    findings.shared.push(id);
+                self.kept_bytes += length as u64;
+                let copy = bases::key_of_copy(id);
+                let mut places = vec![bases::key_of(id)];
+                // A copy in a damaged leaf is left alone.
+                match store.inner.peek(OWN_TREE, &copy) {
+                    Ok(Some(stored)) => {
+                        self.kept_bytes += stored.length as u64;
+                        places.push(copy);
+                    }
+                    Ok(None) if keys > MAX_UNCOPIED_KEYS => findings.shared.push(id),
+                    _ => {}
                 }
+                let places = places.iter().filter(|_| is_doubtful);
+                (findings.doubtful).extend(places.map(|key| (OWN_TREE, key.to_vec())));
             } else {
                 findings.unused.push(id);
             }

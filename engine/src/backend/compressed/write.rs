@@ -283,7 +283,10 @@ impl<'b> CompressedBatch<'b> {
         if !may_promote && self.examine(tree, key)?.1.is_none() {
             return Ok(false);
         }
-        let former = self.store.inner.get(tree, key)?.unwrap_or_default();
+        // The caller can still build the value if only the page around the former one is damaged.
+        let Ok(Some(former)) = self.store.inner.get(tree, key) else {
+            return Ok(false);
+        };
         let composed = update.compose(&*self.store.inner, &former, trusted);
         let promotion = may_promote.then(|| update.promote(&former, self.new_base_id()));
         drop(former);
@@ -419,13 +422,22 @@ impl<'b> CompressedBatch<'b> {
         Ok((false, None))
     }
 
-    /// Puts the stored form of a value again. Returns false if it cannot be read.
-    fn put_again(&mut self, tree: TreeId, key: &[u8]) -> Result<bool> {
-        let Ok(Some(stored)) = self.store.inner.get(tree, key) else {
-            return Ok(false);
+    /// Puts the stored form of a value or a base again if its page is damaged, or if it
+    /// `lacks_header`. Returns false if it is lost.
+    fn put_again(&mut self, tree: TreeId, key: &[u8], lacks_header: bool) -> Result<bool> {
+        let store = &self.store;
+        let stored = match store.inner.get(tree, key) {
+            Ok(_) if !lacks_header => return Ok(true),
+            Ok(stored) => stored.map(Cow::into_owned),
+            Err(_) => match bases::id_of(key).filter(|_| tree == OWN_TREE) {
+                Some(id) => store.layer.cache.intact_form(&*store.inner, id),
+                None => store.salvage(tree, key),
+            },
         };
-        let stored = stored.into_owned();
-        self.store.inner.put(tree, key, &stored).map(|()| true)
+        match stored {
+            Some(stored) => self.store.inner.put(tree, key, &stored).map(|()| true),
+            None => Ok(false),
+        }
     }
 
     /// Begins a sweep if one is requested, and none is under way.
@@ -435,6 +447,7 @@ impl<'b> CompressedBatch<'b> {
             return;
         }
         sweeps.is_running = true;
+        sweeps.has_begun = true;
         self.writer.sweep = Some(Sweep {
             place: Place::new(&self.ledger.unwrap_or_default()),
             marks: Marks::default(),
@@ -596,6 +609,7 @@ impl Batch for CompressedBatch<'_> {
         let budget = SWEEP_STEP_ENTRIES + 2 * puts;
         let has_room = !self.engine.inner.lacks_room();
         place.adds_headers &= self.keeps_headers && has_room;
+        place.repairs = has_room && self.engine.findings() > 0;
         let findings = match place.step(&self.store, &mut sweep.marks, budget) {
             Err(error) if error.is_damage() => {
                 tracing::warn!("keeping the bases that no value may need: {error}");
@@ -604,8 +618,8 @@ impl Batch for CompressedBatch<'_> {
             }
             findings => findings?,
         };
-        for (tree, key) in findings.headerless {
-            place.adds_headers &= self.put_again(tree, &key)?;
+        for (tree, key) in findings.doubtful {
+            place.adds_headers &= self.put_again(tree, &key, place.adds_headers)?;
         }
         for id in findings.shared.into_iter().filter(|_| has_room) {
             self.copy_base(id)?;
@@ -613,7 +627,10 @@ impl Batch for CompressedBatch<'_> {
         self.store.inner.use_reserve();
         for id in findings.unused {
             self.store.inner.delete(OWN_TREE, &bases::key_of(id))?;
-            self.store.inner.delete(OWN_TREE, &bases::key_of_copy(id))?;
+            let copy = bases::key_of_copy(id);
+            if matches!(self.store.inner.peek(OWN_TREE, &copy), Ok(Some(_))) {
+                self.store.inner.delete(OWN_TREE, &copy)?;
+            }
             self.store.layer.cache.remove(id);
             self.removed_bases += 1;
         }

@@ -1,6 +1,6 @@
 //! Size limits for the chunks (pieces) into which a large range deletion is divided.
 
-use super::Victims;
+use super::PackedPeeks;
 
 /// Bytes of keys and values per chunk of a large range deletion. A chunk ends at this size or at its key
 /// limit.
@@ -27,7 +27,7 @@ impl Default for DeletionLimits {
 }
 
 impl DeletionLimits {
-    pub(super) fn is_full(self, victims: &Victims) -> bool {
-        victims.count() >= self.piece_keys as usize || victims.bytes() >= PIECE_BYTES
+    pub(super) fn is_full(self, buffer: &PackedPeeks) -> bool {
+        buffer.count() >= self.piece_keys as usize || buffer.bytes() >= PIECE_BYTES
     }
 }

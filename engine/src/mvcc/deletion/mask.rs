@@ -17,10 +17,11 @@ use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow, Deref, DerefMut};
 use std::sync::Arc;
 
+use super::PackedPeeks;
 use super::piece::{Flow, Order, PIECES, Piece, beyond, covering, parts};
 use crate::backend::{
-    self, Applied, BackendError, Batch, Bounds, Direction, Encoding, Keep, Original, PackedEntries,
-    Peek, PeekVisitor, Read, Snapshot, Sums, TreeId, Visitor, is_empty,
+    self, Applied, BackendError, Batch, Bounds, Direction, Encoding, Keep, Original, Peek,
+    PeekVisitor, Read, Snapshot, Sums, TreeId, Visitor, is_empty,
 };
 use crate::forward::forward;
 use crate::mvcc::entries::{peek_scan, scan};
@@ -56,7 +57,7 @@ enum Value {
     /// one.
     Stored,
     Hidden,
-    Computed(Vec<u8>),
+    Computed(Peek<'static>),
     /// The value is stored in LATEST, under the suffix of the key that begins at this offset.
     Latest(usize),
 }
@@ -92,12 +93,14 @@ pub(in crate::mvcc) fn unswept<'r>(
 }
 
 /// Calls `visit` for the entries of DEAD or UNDO_LOG that `piece` has within `bounds`, in order.
+/// Unless `is_whole`, they may lack the deleted values.
 fn computed(
     stored: &dyn Read,
     piece: &Piece,
     tree: TreeId,
+    is_whole: bool,
     bounds: Bounds<'_>,
-    visit: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
+    visit: &mut EntryVisitor<'_>,
 ) -> Result<()> {
     let mut value = Vec::new();
     let mut piece = Cow::Borrowed(piece);
@@ -113,7 +116,10 @@ fn computed(
         rest.keys = rest.keys.saturating_sub(passed);
         rest.revision.sub += passed;
     }
-    piece.walk(stored, tree == UNDO_LOG, &mut |deletion| {
+    // A lookup of one entry passes the values before it unread.
+    let is_lookup = bounds.0 == bounds.1 && bounds.0 != Bound::Unbounded;
+    let needs_values = is_whole && tree == UNDO_LOG;
+    piece.walk(stored, needs_values && !is_lookup, &mut |deletion| {
         let log_key = deletion.revision.log_key();
         let key = match tree {
             UNDO_LOG => &log_key[..],
@@ -125,11 +131,18 @@ fn computed(
         if is_empty((bounds.0, Bound::Included(key))) {
             return Ok(ControlFlow::Continue(()));
         }
-        match tree {
-            UNDO_LOG => deletion.change(&mut value),
-            _ => deletion.tombstone(&mut value)?,
+        if tree != UNDO_LOG {
+            deletion.tombstone(&mut value)?;
+            return visit(key, Peek::whole(&value[..]));
         }
-        visit(key, &value)
+        deletion.change(&mut value);
+        let length = value.len() + deletion.unread;
+        if needs_values && deletion.unread > 0 {
+            let record = stored.get(LATEST, deletion.key)?.unwrap_or_default();
+            value.extend(record.iter().skip(deletion.old.len()));
+        }
+        let bytes = Cow::Borrowed(&value[..]);
+        visit(key, Peek { bytes, length })
     })
 }
 
@@ -138,24 +151,25 @@ fn collected(
     stored: &dyn Read,
     piece: &Piece,
     tree: TreeId,
+    is_whole: bool,
     bounds: Bounds<'_>,
-) -> Result<PackedEntries> {
-    let mut entries = PackedEntries::default();
-    computed(stored, piece, tree, bounds, &mut |key, value| {
-        entries.push(key, value);
+) -> Result<PackedPeeks> {
+    let mut entries = PackedPeeks::default();
+    computed(stored, piece, tree, is_whole, bounds, &mut |key, value| {
+        entries.push(key, &value);
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(entries)
 }
 
-fn value_of(stored: &dyn Read, tree: TreeId, key: &[u8]) -> Result<Value> {
+fn value_of(stored: &dyn Read, tree: TreeId, key: &[u8], is_whole: bool) -> Result<Value> {
     let place = match tree {
         LATEST | DEAD | UNDO_LOG => key,
         LEASED => split_entry(key)?.1,
         META if key == STATE => {
             let state = stored.get(tree, key)?;
             return Ok(state.map_or(Value::Stored, |state| {
-                Value::Computed(without_pieces(&state))
+                Value::Computed(Peek::whole(without_pieces(&state)))
             }));
         }
         PIECES if key.first() == Some(&UNSWEPT) => {
@@ -177,9 +191,12 @@ fn value_of(stored: &dyn Read, tree: TreeId, key: &[u8]) -> Result<Value> {
         return Ok(Value::Hidden);
     }
     let one = (Bound::Included(key), Bound::Included(key));
-    let entries = collected(stored, &piece, tree, one)?;
+    let entries = collected(stored, &piece, tree, is_whole, one)?;
     let entry = entries.iter().next();
-    Ok(entry.map_or(Value::Stored, |(_, value)| Value::Computed(value.to_vec())))
+    Ok(entry.map_or(Value::Stored, |(_, Peek { bytes, length })| {
+        let bytes = Cow::Owned(bytes.into_owned());
+        Value::Computed(Peek { bytes, length })
+    }))
 }
 
 type EntryVisitor<'v> = dyn FnMut(&[u8], Peek<'_>) -> Flow + 'v;
@@ -251,29 +268,36 @@ impl<'s> MaskedScan<'s> {
         let is_forward = self.direction == Direction::Forward;
         if is_forward && self.tree == UNDO_LOG {
             let mut flow = ControlFlow::Continue(());
-            computed(self.stored, piece, UNDO_LOG, bounds, &mut |key, value| {
-                flow = visit(key, Peek::whole(value))?;
-                Ok(flow)
-            })?;
+            computed(
+                self.stored,
+                piece,
+                UNDO_LOG,
+                self.is_whole,
+                bounds,
+                &mut |key, value| {
+                    flow = visit(key, value)?;
+                    Ok(flow)
+                },
+            )?;
             return Ok(flow);
         }
-        let entries = collected(self.stored, piece, self.tree, bounds)?;
+        let entries = collected(self.stored, piece, self.tree, self.is_whole, bounds)?;
         let mut entries: Vec<_> = entries.iter().collect();
         if !is_forward {
             entries.reverse();
         }
         let mut entries = entries.into_iter().peekable();
         let flow = self.plain(bounds, &mut |next, stored| {
-            let is_before = |(key, _): &(&[u8], &[u8])| (*key < next) == is_forward;
+            let is_before = |(key, _): &(&[u8], Peek<'_>)| (*key < next) == is_forward;
             while let Some((key, value)) = entries.next_if(is_before) {
-                if visit(key, Peek::whole(value))?.is_break() {
+                if visit(key, value)?.is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }
             visit(next, stored)
         })?;
         for (key, value) in entries {
-            if flow.is_break() || visit(key, Peek::whole(value))?.is_break() {
+            if flow.is_break() || visit(key, value)?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
@@ -330,7 +354,7 @@ fn sums_of(stored: &dyn Read, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> 
             sums.entries += match piece {
                 None => 0,
                 Some(piece) if piece.spans(order, part) => u64::from(piece.keys),
-                Some(piece) => collected(stored, piece, tree, part)?.count() as u64,
+                Some(piece) => collected(stored, piece, tree, false, part)?.count() as u64,
             };
             Ok(ControlFlow::Continue(()))
         })?,
@@ -348,20 +372,20 @@ fn sums_of(stored: &dyn Read, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> 
 
 impl<S: Stored> Read for Mask<S> {
     fn get(&self, tree: TreeId, key: &[u8]) -> backend::Result<Option<Cow<'_, [u8]>>> {
-        match value_of(self.0.trees(), tree, key).map_err(backend_error)? {
+        match value_of(self.0.trees(), tree, key, true).map_err(backend_error)? {
             Value::Stored => self.0.trees().get(tree, key),
             Value::Latest(at) => self.0.trees().get(LATEST, &key[at..]),
             Value::Hidden => Ok(None),
-            Value::Computed(value) => Ok(Some(Cow::Owned(value))),
+            Value::Computed(value) => Ok(Some(value.bytes)),
         }
     }
 
     fn peek(&self, tree: TreeId, key: &[u8]) -> backend::Result<Option<Peek<'_>>> {
-        match value_of(self.0.trees(), tree, key).map_err(backend_error)? {
+        match value_of(self.0.trees(), tree, key, false).map_err(backend_error)? {
             Value::Stored => self.0.trees().peek(tree, key),
             Value::Latest(at) => self.0.trees().peek(LATEST, &key[at..]),
             Value::Hidden => Ok(None),
-            Value::Computed(value) => Ok(Some(Peek::whole(value))),
+            Value::Computed(value) => Ok(Some(value)),
         }
     }
 

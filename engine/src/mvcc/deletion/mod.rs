@@ -34,10 +34,10 @@ mod announcement;
 mod limits;
 mod mask;
 mod one_key;
+mod packed_peeks;
 mod piece;
 mod survey;
 mod sweep;
-mod victims;
 
 use std::ops::{Bound, ControlFlow};
 
@@ -57,11 +57,11 @@ use crate::backend::{self, Bounds, Direction, Peek, break_if, is_empty, successo
 pub use announcement::announcement;
 pub use limits::DeletionLimits;
 pub(super) use mask::{Mask, MaskedBatch, unswept};
+pub(super) use packed_peeks::PackedPeeks;
 #[cfg(test)]
 pub(super) use survey::KEYS_READ;
 pub(super) use survey::{Recount, Survey};
 pub(super) use sweep::Remains;
-pub(super) use victims::Victims;
 
 /// Maximum number of adjacent chunks of a large range deletion that are merged into one range tombstone on a
 /// full disk. Merging makes the tombstones fit into the space reserved for deletions, even with long keys.

@@ -10,15 +10,46 @@ use std::ops::{Bound, ControlFlow};
 use varve_types::{ApiError, EventRef, KeyRange};
 
 use super::event_of;
-use crate::backend::Direction;
+use crate::backend::{Direction, Peek, Read};
 use crate::mvcc::UNDO_LOG;
-use crate::mvcc::entries::{decode_change, peek_scan, whole_unless};
+use crate::mvcc::entries::{PeekVisitor, decode_change, peek_scan, scan, whole_unless};
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::history::{live_record, version_at};
-use crate::mvcc::keys::Revision;
+use crate::mvcc::keys::{LogKey, Revision};
 use crate::mvcc::options::{EventLimits, EventsEnd};
 use crate::mvcc::record::{ChangeKind, LogEntry};
 use crate::mvcc::view::View;
+
+/// Visits the changes from `start` on. With `wants_values`, reads their previous values ahead, up to
+/// the first that is damaged, because the visitor may not need that one.
+fn scan_changes(
+    read: &dyn Read,
+    start: LogKey,
+    wants_values: bool,
+    visit: &mut PeekVisitor<'_>,
+) -> Result<()> {
+    let mut rest = Bound::Included(start);
+    if wants_values {
+        let mut has_failed = false;
+        let all = (Bound::Included(&start[..]), Bound::Unbounded);
+        let scanned = scan(
+            read,
+            UNDO_LOG,
+            all,
+            Direction::Forward,
+            &mut |key, entry| {
+                rest = key.try_into().map_or(rest, Bound::Excluded);
+                visit(key, Peek::whole(entry)).inspect_err(|_| has_failed = true)
+            },
+        );
+        match scanned {
+            Err(MvccError::Backend(error)) if error.is_damage() && !has_failed => {}
+            scanned => return scanned,
+        }
+    }
+    let rest = (rest.as_ref().map(|key| &key[..]), Bound::Unbounded);
+    peek_scan(read, UNDO_LOG, rest, Direction::Forward, visit)
+}
 
 impl View {
     /// Calls `visit` for the events of `range` from `from` on, in order. If `visit` returns
@@ -50,75 +81,65 @@ impl View {
         if range.is_empty() || from >= newest {
             return Ok(end);
         }
-        let start = from.log_key();
-        let bounds = (Bound::Included(&start[..]), Bound::Unbounded);
         let mut bytes = 0;
         let mut scanned = 0;
-        let ended = peek_scan(
-            read,
-            UNDO_LOG,
-            bounds,
-            Direction::Forward,
-            &mut |key, entry| {
-                let revision = Revision::from_log_key(key)
-                    .ok_or_else(|| MvccError::damaged(UNDO_LOG, key, "not a revision"))?;
-                let full = end.events >= limits.events
-                    || bytes >= limits.bytes
-                    || scanned >= limits.scanned;
-                if full && scanned > 0 {
-                    end.next = revision;
-                    end.done = false;
-                    return Ok(ControlFlow::Break(()));
-                }
-                scanned += 1;
-                // Events at the compacted revision get no previous value, because compaction
-                // removes those values.
-                let has_previous = prev_kv && revision.main > state.compacted;
-                let suffices = |bytes: &[u8]| {
-                    LogEntry::decode(bytes)
-                        .is_some_and(|it| !has_previous || !range.contains(it.key))
-                };
-                let entry = whole_unless(read, UNDO_LOG, key, entry, suffices)?;
-                let change = decode_change(revision, &entry.bytes)?;
-                if !range.contains(change.key) {
-                    return Ok(ControlFlow::Continue(()));
-                }
-                let replaced = if has_previous {
-                    change
-                        .replaced()
-                        .ok_or_else(|| MvccError::damaged(UNDO_LOG, key, "not a record"))?
-                } else {
-                    None
-                };
-                let lost = || {
-                    MvccError::damaged(UNDO_LOG, key, "the version that this put wrote is missing")
-                };
-                let version;
-                let new = if change.kind == ChangeKind::Put {
-                    version = version_at(read, change.key, revision)?;
-                    let record = live_record(version.as_ref()).filter(|it| it.modified == revision);
-                    Some(record.ok_or_else(lost)?)
-                } else {
-                    None
-                };
-                let event = event_of(
-                    change.kind,
-                    change.action,
-                    change.key,
-                    revision,
-                    new.as_ref(),
-                    replaced.as_ref(),
-                );
-                if visit(event).is_break() {
-                    end.next = revision;
-                    end.done = false;
-                    return Ok(ControlFlow::Break(()));
-                }
-                end.events += 1;
-                bytes += event.encoded_len();
-                Ok(ControlFlow::Continue(()))
-            },
-        );
+        let mut pass = |key: &[u8], entry: Peek<'_>| {
+            let revision = Revision::from_log_key(key)
+                .ok_or_else(|| MvccError::damaged(UNDO_LOG, key, "not a revision"))?;
+            let full =
+                end.events >= limits.events || bytes >= limits.bytes || scanned >= limits.scanned;
+            if full && scanned > 0 {
+                end.next = revision;
+                end.done = false;
+                return Ok(ControlFlow::Break(()));
+            }
+            scanned += 1;
+            // Events at the compacted revision get no previous value, because compaction
+            // removes those values.
+            let has_previous = prev_kv && revision.main > state.compacted;
+            let suffices = |bytes: &[u8]| {
+                LogEntry::decode(bytes).is_some_and(|it| !has_previous || !range.contains(it.key))
+            };
+            let entry = whole_unless(read, UNDO_LOG, key, entry, suffices)?;
+            let change = decode_change(revision, &entry.bytes)?;
+            if !range.contains(change.key) {
+                return Ok(ControlFlow::Continue(()));
+            }
+            let replaced = if has_previous {
+                change
+                    .replaced()
+                    .ok_or_else(|| MvccError::damaged(UNDO_LOG, key, "not a record"))?
+            } else {
+                None
+            };
+            let lost =
+                || MvccError::damaged(UNDO_LOG, key, "the version that this put wrote is missing");
+            let version;
+            let new = if change.kind == ChangeKind::Put {
+                version = version_at(read, change.key, revision)?;
+                let record = live_record(version.as_ref()).filter(|it| it.modified == revision);
+                Some(record.ok_or_else(lost)?)
+            } else {
+                None
+            };
+            let event = event_of(
+                change.kind,
+                change.action,
+                change.key,
+                revision,
+                new.as_ref(),
+                replaced.as_ref(),
+            );
+            if visit(event).is_break() {
+                end.next = revision;
+                end.done = false;
+                return Ok(ControlFlow::Break(()));
+            }
+            end.events += 1;
+            bytes += event.encoded_len();
+            Ok(ControlFlow::Continue(()))
+        };
+        let ended = scan_changes(read, from.log_key(), prev_kv, &mut pass);
         self.noted(ended.map(|()| end))
     }
 }

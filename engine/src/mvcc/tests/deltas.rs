@@ -131,6 +131,13 @@ fn lists_of_keys_sizes_compactions_and_sweeps_read_no_value() {
             ..keys()
         };
         assert_eq!(view.range(&list).unwrap().kvs.len() as u64, KEYS);
+        let (key, range_end) = (&key(1)[..], &b""[..]);
+        view.range(&RangeRequest {
+            key,
+            range_end,
+            ..list
+        })
+        .unwrap();
         let sums = view.live_sums(KeyRange::Between(b"k", b"l")).unwrap();
         assert!((3200 * KEYS..3250 * KEYS).contains(&sums.bytes), "{sums:?}");
         drop(view);
@@ -145,7 +152,7 @@ fn lists_of_keys_sizes_compactions_and_sweeps_read_no_value() {
             });
             assert!(has_swept);
         }
-        store.view().get(&key(0), |_| ()).unwrap_err();
+        store.view().get(key, |_| ()).unwrap_err();
     }
 }
 
@@ -178,7 +185,6 @@ fn a_damaged_value_can_be_overwritten_and_deleted_in_each_way() {
                 let (reply, live) = run(&mut store, command, is_watched);
                 reply.result.unwrap();
                 assert_eq!(matches!(live, LiveEvents::ReadFromStore { .. }), is_watched);
-                finish_upkeep(&mut store);
                 let replayed = events(
                     &store.view(),
                     ALL,
@@ -198,6 +204,15 @@ fn a_damaged_value_can_be_overwritten_and_deleted_in_each_way() {
             });
         assert!(hashes.iter().all(|it| *it == hashes[0]), "{command:?}");
     }
+}
+
+#[test]
+fn a_watch_with_previous_values_passes_the_damaged_ones_of_other_keys() {
+    let mut store = damaged(true);
+    run(&mut store, &Command::Put(put("first", "new")), false);
+    let first = KeyRange::One(b"first");
+    let found = events(&store.view(), first, 1, EventLimits::default(), true).unwrap();
+    assert_eq!(found[1].prev_kv.as_ref().unwrap().value, text(0, 3000));
 }
 
 #[test]

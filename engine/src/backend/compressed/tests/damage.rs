@@ -4,14 +4,14 @@ use super::*;
 use crate::disk::{Disk, OpenMode};
 use crate::tuning::MAX_UNCOPIED_KEYS;
 
-/// Returns a value of one of 20 kinds. The even keys share one kind.
+/// Returns a value of one of 65 kinds. The even keys share one kind.
 fn value(key: u8) -> Vec<u8> {
-    let kind = u64::from(key % 2 * (key % 38));
+    let kind = u64::from(key % 2 * (key % 128));
     [object(kind, 0), noise(150, 256, key.into())].concat()
 }
 
 #[test]
-fn a_damaged_byte_among_the_values_costs_at_most_eight_keys() {
+fn a_damaged_byte_among_the_values_costs_at_most_two_keys() {
     let path = Path::new("/store");
     let open = |disk: &SimDisk, tag| {
         let tree = Btree::open(disk, path, Options { map_bytes: 1 << 28 }).unwrap();
@@ -23,7 +23,7 @@ fn a_damaged_byte_among_the_values_costs_at_most_eight_keys() {
         let disk = SimDisk::new();
         let bench = open(&disk, tag);
         (0..=u8::MAX).for_each(|key| bench.put(&[key], &value(key)));
-        assert_eq!((bench.bases(), bench.copies()), (20, 1));
+        assert_eq!((bench.bases(), bench.copies()), (65, 1));
         let first_base = bench.stored(OWN_TREE, &bases::key_of(1));
         bench.store.checkpoint().unwrap();
         drop(bench);
@@ -33,7 +33,8 @@ fn a_damaged_byte_among_the_values_costs_at_most_eight_keys() {
         drop(file);
         let start = bytes.windows(100).position(|it| it == &first_base[10..110]);
         let start = start.unwrap() as u64;
-        let losses = (start..start + 40_000).step_by(499).map(|at| {
+        let losses = (start..start + 80_000).step_by(1999).map(|at| {
+            let disk = disk.crash_now(0);
             disk.corrupt(path, at, 4).unwrap();
             let bench = open(&disk, tag);
             let is_lost = |key: &u8| match bench.get(&[*key]) {
@@ -43,19 +44,36 @@ fn a_damaged_byte_among_the_values_costs_at_most_eight_keys() {
                 }
                 Err(error) => error.is_damage(),
             };
-            let lost = (0..=u8::MAX).filter(is_lost).count();
+            let lost = Vec::from_iter((0..=u8::MAX).filter(is_lost));
             assert!(bench.store.damage().places > 0, "byte {at}");
-            drop(bench);
-            disk.corrupt(path, at, 4).unwrap();
-            lost
+            change(&*bench.store, |batch| {
+                lost.iter()
+                    .for_each(|key| _ = batch.delete(NEWEST, &[*key]).unwrap());
+            });
+            let listed = |store: &dyn Backend| {
+                let mut keys = 0;
+                let visit = &mut |_: &[u8], _: &[u8]| {
+                    keys += 1;
+                    ControlFlow::Continue(())
+                };
+                let read = store.snapshot().unwrap();
+                read.scan(NEWEST, ALL_KEYS, Direction::Forward, visit)
+                    .unwrap();
+                keys
+            };
+            assert_eq!(listed(&*bench.store), 256 - lost.len());
+            // A vacuum leaves nothing in the damaged page.
+            bench.vacuum();
+            assert_eq!(listed(&*bench.engine), 256 - lost.len());
+            lost.len()
         });
         let worst = losses.max().unwrap();
-        assert!((2..=MAX_UNCOPIED_KEYS.into()).contains(&worst), "{worst}");
+        assert_eq!(worst, MAX_UNCOPIED_KEYS.into());
     }
 }
 
 #[test]
-fn a_base_gets_a_copy_with_its_ninth_key_and_loses_it_with_its_last() {
+fn a_base_gets_a_copy_with_its_third_key_and_loses_it_with_its_last() {
     let bench = Bench::new(Method::Delta);
     for version in 0..3 {
         (0..MAX_UNCOPIED_KEYS).for_each(|key| bench.put(&[key], &object(0, version)));
@@ -63,16 +81,16 @@ fn a_base_gets_a_copy_with_its_ninth_key_and_loses_it_with_its_last() {
     bench.vacuum();
     assert_eq!(bench.copies(), 0);
     let mut dropped = bench.store.begin().unwrap();
-    dropped.put(NEWEST, b"ninth", &object(0, 0)).unwrap();
+    dropped.put(NEWEST, b"third", &object(0, 0)).unwrap();
     drop(dropped);
-    bench.put(b"ninth", &object(0, 0));
+    bench.put(b"third", &object(0, 0));
     let copy = bench.stored(OWN_TREE, b"e\0\0\0\0\0\0\0\x01");
     assert_eq!(copy, bench.stored(OWN_TREE, &bases::key_of(1)));
     change(&*bench.engine, |batch| {
         batch.put(OWN_TREE, &bases::key_of(1), b"\0bad").unwrap()
     });
     let bench = bench.reopened();
-    assert_eq!(bench.get(b"ninth").unwrap(), object(0, 0));
+    assert_eq!(bench.get(b"third").unwrap(), object(0, 0));
     assert_eq!(bench.store.damage().places, 1);
     bench.store.check().unwrap_err();
     change(&*bench.store, |batch| {
@@ -83,7 +101,7 @@ fn a_base_gets_a_copy_with_its_ninth_key_and_loses_it_with_its_last() {
 }
 
 #[test]
-fn a_vacuum_adds_the_headers_and_copies_that_an_older_store_lacks() {
+fn a_sweep_adds_the_headers_and_copies_that_an_older_store_lacks() {
     let old = Bench::on(Arc::new(Memory::new()), Method::Delta);
     (0..=MAX_UNCOPIED_KEYS).for_each(|key| old.put(&[key], &object(0, key.into())));
     let bench = Bench::new(Method::Delta);
@@ -101,10 +119,14 @@ fn a_vacuum_adds_the_headers_and_copies_that_an_older_store_lacks() {
     });
     let bench = bench.reopened();
     assert!(!has_plain_sums(&*bench.store.snapshot().unwrap()).unwrap());
-    bench.vacuum();
+    assert!(bench.store.wants_vacuum(false));
+    bench
+        .store
+        .start_vacuum(VacuumExtent::Spare { idle: false });
+    bench.finish_vacuum();
     let read = bench.store.snapshot().unwrap();
     assert!(has_plain_sums(&*read).unwrap());
-    assert_eq!(read.sums(NEWEST, ALL_KEYS).unwrap().bytes, 9 * 2001);
+    assert_eq!(read.sums(NEWEST, ALL_KEYS).unwrap().bytes, 3 * 2001);
     assert_eq!(bench.copies(), 1);
     bench.store.check().unwrap();
 }

@@ -1,18 +1,18 @@
-//! The keys that a deletion removes next, with the beginnings of their records.
+//! Copies of keys and of the beginnings of their values, in one buffer.
 
 use std::borrow::Cow;
 
 use crate::backend::{PackedEntries, Peek};
 
 #[derive(Default)]
-pub(in crate::mvcc) struct Victims {
+pub(in crate::mvcc) struct PackedPeeks {
     entries: PackedEntries,
-    /// The whole length of each record.
+    /// The whole length of each value.
     lengths: Vec<usize>,
     bytes: usize,
 }
 
-impl Victims {
+impl PackedPeeks {
     pub(super) fn clear(&mut self) {
         self.entries.clear();
         self.lengths.clear();
@@ -29,7 +29,7 @@ impl Victims {
         self.entries.count()
     }
 
-    /// Returns the bytes of the keys and of the whole records.
+    /// Returns the bytes of the keys and of the whole values.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
