@@ -33,7 +33,7 @@ fn a_damaged_byte_among_the_values_costs_at_most_two_keys() {
         drop(file);
         let start = bytes.windows(100).position(|it| it == &first_base[10..110]);
         let start = start.unwrap() as u64;
-        let losses = (start..start + 80_000).step_by(1999).map(|at| {
+        let losses = (start..start + 60_000).step_by(1499).map(|at| {
             let disk = disk.crash_now(0);
             disk.corrupt(path, at, 4).unwrap();
             let bench = open(&disk, tag);
