@@ -298,7 +298,7 @@ pub(crate) const MIN_PROPOSED_FRAME_BYTES: usize = 16 << 10;
 
 /// Number of similar delta bases that are tried for a value, after the base of the key's previous
 /// value.
-pub(crate) const SIMILAR_BASES: usize = 2;
+pub(crate) const SIMILAR_BASES: usize = 4;
 
 /// Compression counts as failed unless it shrinks its input to this percentage or less. A smaller
 /// saving is not worth the time.
@@ -307,6 +307,10 @@ pub(crate) const MAX_COMPRESSED_PERCENT: usize = 67;
 /// A delta base is stored a second time once more keys than this share it. So damage to one base
 /// costs at most this many keys, and damage to a leaf of bases about as many as to a leaf of keys.
 pub(crate) const MAX_UNCOPIED_KEYS: u8 = 2;
+
+/// The copy of a base gets pages of its own once this many keys share it, so that no bad page hits
+/// both. For fewer keys, a page could take more space than their deltas save.
+pub(crate) const MIN_APART_COPY_KEYS: u8 = 32;
 
 /// Maximum memory for decoded delta bases in each store.
 pub(crate) const BASE_CACHE_BYTES: usize = 32 << 20;
@@ -354,6 +358,12 @@ pub(crate) const SWEEP_STEP_ENTRIES: usize = 512;
 
 /// A sweep that puts a value again counts one more entry for each this many bytes.
 pub(crate) const SWEEP_ENTRY_BYTES: usize = 4096;
+
+// ---- Values in leaves ----
+
+/// Maximum combined bytes of key and value for which `Batch::put_near` keeps the value in its leaf.
+/// Larger entries are stored as by a normal put.
+pub(crate) const MAX_NEAR_BYTES: usize = 512;
 
 // ---- Large deletions ----
 

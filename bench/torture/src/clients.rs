@@ -33,6 +33,8 @@ const KEYS: u64 = 48;
 const KEPT_REVISIONS: i64 = 2_000;
 /// The length from which an update is logged as a delta.
 const LONG_VALUE_BYTES: usize = 1024;
+/// The length from which a value without a delta is logged as a zstd frame.
+const FRAMED_VALUE_BYTES: u64 = 16 << 10;
 
 /// The running clients.
 pub(crate) struct Clients {
@@ -107,7 +109,11 @@ impl ClientTask {
         // get deltas.
         let is_long = (self.seen.get(&key)).is_some_and(|it| it.value.len() > LONG_VALUE_BYTES);
         let least = LONG_VALUE_BYTES * usize::from(is_long && self.rng.chance(70));
-        let most = if self.rng.chance(10) { 2000 } else { 100 };
+        let most = match self.rng.below(200) {
+            0 => 2 * FRAMED_VALUE_BYTES,
+            1..20 => 2000,
+            _ => 100,
+        };
         let padding = least + self.rng.below(most) as usize;
         let value = move |number: u64| {
             let mut value = number.to_be_bytes().to_vec();

@@ -356,6 +356,14 @@ pub trait Batch: Read {
         self.put(tree, key, value)
     }
 
+    /// Puts a value that must survive damage to other values, so it shares no page with them.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Batch::put`].
+    fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
+        self.put(tree, key, value)
+    }
+
     /// Like [`Batch::put_near`], for a value that ends with a copy of `original`. A layer that
     /// compresses values then copies the compressed form, instead of making a second one.
     ///

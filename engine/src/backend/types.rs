@@ -210,6 +210,8 @@ pub struct Encoding<'e> {
     pub(crate) former_length: Option<usize>,
     /// The delta, or else a zstd frame.
     pub(crate) bytes: &'e [u8],
+    /// Whether the base of the delta is damaged, so that reads of the value must fail.
+    pub(crate) is_lost: bool,
 }
 
 /// The entry whose value [`Batch::put_copy`](super::Batch::put_copy) copies.

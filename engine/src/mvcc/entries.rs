@@ -8,8 +8,9 @@ use varve_types::{KeyRange, KeyValueRef};
 use super::error::{MvccError, Result};
 use super::keys::Revision;
 use super::record::{LogEntry, VersionRecord};
-use super::{LATEST, UNDO_LOG};
-use crate::backend::{Bounds, Direction, Peek, Read, Sums, TreeId, break_on_error};
+use super::{LATEST, META, UNDO_LOG};
+use crate::backend::{Batch, Bounds, Direction, Peek, Read, Sums, TreeId, break_on_error};
+use crate::tuning::MAX_NEAR_BYTES;
 
 /// Decodes `bytes`, the value of `key` in `tree`.
 pub(super) fn decode<'a>(tree: TreeId, key: &[u8], bytes: &'a [u8]) -> Result<VersionRecord<'a>> {
@@ -44,6 +45,14 @@ pub(super) fn newest_change<T>(
         },
     )?;
     Ok(found)
+}
+
+/// Puts a record of META. A start may need it, so it shares no checksum with users' values.
+pub(super) fn put_meta(batch: &mut dyn Batch, name: &[u8], record: &[u8]) -> Result<()> {
+    if name.len() + record.len() <= MAX_NEAR_BYTES {
+        return Ok(batch.put_near(META, name, record)?);
+    }
+    Ok(batch.put_apart(META, name, record)?)
 }
 
 /// Converts a stored key and its record into the form used in responses.

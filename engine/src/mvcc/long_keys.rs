@@ -436,6 +436,13 @@ impl Batch for LongKeys<Box<dyn Batch + '_>> {
         self.stored.put_near(tree, key, value)
     }
 
+    fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
+        if is_long(key) {
+            return self.put(tree, key, value);
+        }
+        self.stored.put_apart(tree, key, value)
+    }
+
     fn put_copy(
         &mut self,
         tree: TreeId,

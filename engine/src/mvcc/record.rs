@@ -6,8 +6,8 @@
 //! live record ends with its value. Numbers are LEB128. The hash is that of the record
 //! and has 16 bytes.
 //!
-//! A record with a long key or value stores its hash, so that the next version can be
-//! written without reading the value.
+//! A record stores its hash if its key or value is long, or if it may become a delta. The next
+//! version can then be written without reading the value.
 //!
 //! `depth` counts the versions of the key since its history began, from 1. *Anchors* are
 //! skip pointers to older versions. The anchor of level `j` is the revision of the newest
@@ -50,8 +50,7 @@ pub(super) struct VersionRecord<'a> {
     pub(super) version: i64,
     /// The id of the lease attached to the key, or 0 for none.
     pub(super) lease: i64,
-    /// The cached hash of this version of the key. Only large records store it, so that an update need not
-    /// read their value.
+    /// The cached hash of this version of the key. With it, an update need not read the value.
     pub(super) hash: Option<u128>,
     /// The encoded skip pointers to older versions of the key.
     anchors: &'a [u8],

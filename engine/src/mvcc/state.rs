@@ -4,6 +4,7 @@
 use varve_types::{DecodeError, Reader};
 
 use super::META;
+use super::entries::put_meta;
 use super::error::{MvccError, Result};
 use super::keys::{LOADING, PRUNED, Revision, STATE};
 use super::options::CommandLimits;
@@ -145,8 +146,7 @@ impl MvccState {
             if self.has_pieces {
                 record[0] = FORMAT_WITH_PIECES;
             }
-            // Each start needs the record, so it must not share a checksum with users' values.
-            batch.put_near(META, STATE, &record)?;
+            put_meta(batch, STATE, &record)?;
         }
         if self.pruned != before.pruned {
             batch.put(META, PRUNED, &self.pruned.log_key())?;

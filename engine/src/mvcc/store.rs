@@ -12,6 +12,7 @@ use varve_types::{
 use super::check::MvccReport;
 use super::deletion::{DeletionLimits, MaskedBatch, Survey};
 use super::entries::oldest_change;
+use super::entries::put_meta;
 use super::error::{MvccError, Result};
 use super::events::{EventCollector, LiveEvents};
 use super::keys::{MEMBER, RESERVED, Revision, numbered};
@@ -112,6 +113,7 @@ pub struct Store {
     /// Whether the last write batch was begun but not committed. The next batch then renews the store's read
     /// snapshot, because an old one keeps space from being freed.
     is_unpublished: bool,
+    stores_deltas: bool,
 }
 
 impl Store {
@@ -128,6 +130,7 @@ impl Store {
         let state = MvccState::load(&*snapshot)?;
         let view = View::new(snapshot, state);
         Ok(Self {
+            stores_deltas: backend.value_stats().stores_deltas,
             backend,
             state,
             newest: Arc::new(ArcSwap::from_pointee(view)),
@@ -292,6 +295,7 @@ impl Store {
             max_bytes: u64::MAX,
             version: ClusterVersion::NEWEST,
             as_etcd: false,
+            stores_deltas: self.stores_deltas,
             put_bytes: 0,
             counts: OperationCounts::default(),
         };
@@ -509,7 +513,8 @@ impl WriteTxn<'_> {
         let counts = &mut self.writer.counts;
         counts.transactions += u64::from(counts.steps() > steps_before + 1);
         let result = match outcome {
-            Ok(_) if budget.is_damaged => Err(ApiError::ReplyDamaged),
+            Ok(_) if budget.is_damaged && self.writer.wrote() => Err(ApiError::ReplyDamaged),
+            Ok(_) if budget.is_damaged => Err(ApiError::Corrupt),
             Ok(response) => Ok(response),
             Err(MvccError::Api(error)) => Err(error),
             Err(error) => return Err(error),
@@ -585,7 +590,7 @@ impl WriteTxn<'_> {
         if name.starts_with(RESERVED) {
             return Err(MvccError::ReservedName(name.to_vec()));
         }
-        Ok(self.writer.batch.put_near(META, name, value)?)
+        put_meta(&mut *self.writer.batch, name, value)
     }
 
     /// Returns the record stored under `name`, changes of this batch included.

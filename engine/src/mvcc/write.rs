@@ -24,6 +24,8 @@ use super::txn::CompressedValue;
 use super::usage::{Usage, growth_of_put};
 use super::{DEAD, LATEST, UNDO_LOG};
 use crate::backend::{Batch, Encoding, Keep, Peek};
+use crate::compression::looks_random;
+use crate::tuning::MIN_DELTA_BYTES;
 
 /// Buffers that are reused for every write.
 #[derive(Default)]
@@ -126,6 +128,9 @@ fn encode_version(
 
 /// Offers the engine a `record` whose value came compressed. If the engine needs the value of a delta,
 /// appends it to `record`. Returns whether the engine has stored the record.
+///
+/// If the former value is damaged, the new one is lost too. The engine then stores the fields of the
+/// record alone, so that this member stays in step with the others until it has healed.
 fn put_compressed(
     batch: &mut dyn Batch,
     key: &[u8],
@@ -138,10 +143,27 @@ fn put_compressed(
     if is_stored || record.len() == encoding.start + encoding.length {
         return Ok(is_stored);
     }
-    let former = batch.get(LATEST, key)?.unwrap_or_default();
-    value.append(key, &decode(LATEST, key, &former)?, record)?;
-    drop(former);
-    Ok(batch.put_encoded(LATEST, key, record, keep, encoding)?)
+    let built = match batch.get(LATEST, key) {
+        Ok(former) => decode(LATEST, key, &former.unwrap_or_default())
+            .and_then(|former| value.append(key, &former, record)),
+        Err(error) if error.is_damage() => Err(error.into()),
+        Err(error) => return Err(error.into()),
+    };
+    let is_lost = built.is_err();
+    let is_stored = batch.put_encoded(
+        LATEST,
+        key,
+        record,
+        keep,
+        Encoding {
+            is_lost,
+            ..encoding
+        },
+    )?;
+    if !is_stored {
+        built?;
+    }
+    Ok(is_stored)
 }
 
 /// Returns the fields that `put` gives to its key. `current` is the live record of the key.
@@ -198,6 +220,7 @@ pub(super) struct BatchWriter<'b> {
     /// be truncated ([`View::read_txn_as_etcd`](super::View::read_txn_as_etcd)). False in an embedded store,
     /// because its log cannot record when such a rule changed.
     pub(super) as_etcd: bool,
+    pub(super) stores_deltas: bool,
     /// Bytes of the keys and values that the batch has put.
     pub(super) put_bytes: u64,
     pub(super) counts: OperationCounts,
@@ -240,6 +263,16 @@ impl BatchWriter<'_> {
     /// Whether the next event is kept for watchers, which need the previous value.
     pub(super) fn is_watched(&self) -> bool {
         self.collector.as_ref().is_some_and(EventCollector::is_open)
+    }
+
+    /// Returns whether the engine may store `value` as a delta. Its leaf then holds the fields of the
+    /// record, so with the hash among them, a damaged value can be replaced. Up to cluster version 2,
+    /// replies depend on the lengths of records.
+    fn may_become_delta(&self, value: &[u8]) -> bool {
+        self.stores_deltas
+            && self.version > ClusterVersion::SECOND
+            && value.len() >= MIN_DELTA_BYTES
+            && !looks_random(value)
     }
 
     /// Finishes the current command. Its changes, if any, become a revision. Returns the store's
@@ -372,15 +405,18 @@ impl BatchWriter<'_> {
         };
         let new = live.record(modified);
         let new_hash = live_hash(key, &new, hash_of_value);
-        live.hash = stores_hash(key, length).then_some(new_hash);
+        let has_hash = stores_hash(key, length) || self.may_become_delta(live.value);
+        live.hash = has_hash.then_some(new_hash);
         let Scratch { record, change, .. } = &mut *self.scratch;
         encode_version(key, modified, live, replaced.as_ref(), record)?;
         let start = record.len() - live.value.len();
 
         if let Some(collector) = &mut self.collector {
             let delta = special.compressed.filter(|it| is_watched && it.is_delta());
-            if let Some((delta, former)) = delta.zip(current) {
-                delta.append(key, &former, record)?;
+            if let Some((delta, former)) = delta.zip(current)
+                && delta.append(key, &former, record).is_err()
+            {
+                collector.skip(modified.main);
             }
             let new = new.with_value(&record[start..]);
             let old = replaced.as_ref();
@@ -396,11 +432,8 @@ impl BatchWriter<'_> {
         }
 
         let old_hash = current.map_or(0, |current| known_hash(key, &current));
-        let hash = self
-            .state
-            .hash
-            .wrapping_add(new_hash)
-            .wrapping_sub(old_hash);
+        let hash_change = new_hash.wrapping_sub(old_hash);
+        let hash = self.state.hash.wrapping_add(hash_change);
         let mut usage = self.state.usage;
         usage.put(key.len(), length, old_value);
         self.put_bytes += (key.len() + length) as u64;

@@ -274,6 +274,12 @@ impl Batch for Recorded<Box<dyn Batch + '_>, BatchNotes<'_>> {
         Ok(())
     }
 
+    fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
+        self.inner.put_apart(tree, key, value)?;
+        self.note_put(tree, key, value, false);
+        Ok(())
+    }
+
     fn append(&mut self, tree: TreeId, entries: &[Entry<'_>]) -> Result<()> {
         self.inner.append(tree, entries)?;
         for (key, value) in entries {

@@ -221,11 +221,11 @@ fn values_may_overwrite_the_trailer_of_a_dropped_batch() {
 }
 
 #[test]
-fn all_values_of_a_segment_become_unreadable_once_the_scrub_marks_it_corrupt() {
+fn the_intact_pages_of_a_segment_stay_readable_after_the_scrub_has_marked_it_corrupt() {
     let store = open_damaged(&build(200));
     assert_eq!(unreadable(&store, 0..200), IN_SECOND_PAGE);
     assert_eq!(store.scrub_step(u64::MAX).damage.len(), 1);
-    assert_eq!(unreadable(&store, 0..200), Vec::from_iter(0..FULL));
+    assert_eq!(unreadable(&store, 0..200), IN_SECOND_PAGE);
 }
 
 #[test]

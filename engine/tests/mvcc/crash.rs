@@ -10,7 +10,7 @@ use std::time::Instant;
 use varve_engine::backend::conformance::Random;
 use varve_engine::disk::SimDisk;
 
-use crate::system::{Failed, Logged, Model, System, new_disk, random_command};
+use crate::system::{Failed, Logged, Model, System, new_disk, random_command, random_update};
 use crate::variable;
 
 /// Number of log entries in a workload.
@@ -45,13 +45,17 @@ struct Workload {
     known: Vec<Known>,
     checkpoints: usize,
     rotations: u64,
+    /// Whether the log has compressed transactions, and the store has deltas.
+    has_deltas: bool,
+    /// The numbers of composed deltas, of plain values that became bases, and of adopted frames.
+    forms: [u64; 3],
 }
 
 impl Workload {
-    fn record(seed: u64, entries: u64, mistake: Mistake) -> Self {
+    fn record(seed: u64, entries: u64, mistake: Mistake, has_deltas: bool) -> Self {
         let mut random = Random::new(seed);
         let disk = new_disk(true);
-        let (mut system, _) = System::open(&disk).expect("a new store");
+        let (mut system, _) = System::open_with(&disk, has_deltas).expect("a new store");
         let mut work = Self {
             model: Model::new(),
             known: vec![Known {
@@ -61,23 +65,28 @@ impl Workload {
             disk,
             checkpoints: 0,
             rotations: 0,
+            has_deltas,
+            forms: [0; 3],
         };
         for index in 1..=entries {
             let commands: Vec<Logged> = (0..1 + random.below(4))
                 .map(|_| {
-                    let revision = work.model.at(index - 1).expect("the last").revision();
-                    random_command(&mut random, revision)
+                    let view = work.model.at(index - 1).expect("the last");
+                    if has_deltas && random.below(2) == 0 {
+                        return random_update(&mut random, view);
+                    }
+                    random_command(&mut random, view.revision())
                 })
                 .collect();
             work.model.apply(&commands);
             work.step(&mut system, index, &commands, &mut random, mistake);
             if mistake == Mistake::None && random.below(40) == 0 {
-                work.rotations += rotations(&system);
+                work.count(&system);
                 drop(system);
-                (system, _) = System::open(&work.disk).expect("a clean restart");
+                (system, _) = System::open_with(&work.disk, has_deltas).expect("a clean restart");
             }
         }
-        work.rotations += rotations(&system);
+        work.count(&system);
         work
     }
 
@@ -129,6 +138,15 @@ impl Workload {
         }
     }
 
+    /// Adds the counters of a process that is about to exit.
+    fn count(&mut self, system: &System) {
+        self.rotations += system.wal.stats().rotations.load(Relaxed);
+        let stats = system.backend.value_stats();
+        self.forms[0] += stats.composed_deltas;
+        self.forms[1] += stats.promoted_values;
+        self.forms[2] += stats.adopted_frames;
+    }
+
     fn note(&mut self, change: impl FnOnce(&mut Known)) {
         let mut known = *self.known.last().expect("the first");
         known.operations = self.disk.op_count();
@@ -143,7 +161,7 @@ impl Workload {
             .known
             .partition_point(|known| known.operations <= prefix);
         let known = self.known[at - 1];
-        let (system, found) = System::open(&disk)?;
+        let (system, found) = System::open_with(&disk, self.has_deltas)?;
         if found.applied().index < known.checkpoint {
             let found = found.applied().index;
             return Err(
@@ -185,7 +203,7 @@ impl Workload {
         let last = system.store.view();
         assert!(last.revision() >= before);
         drop(system);
-        let (again, _) = System::open(&disk.crash_now(0))?;
+        let (again, _) = System::open_with(&disk.crash_now(0), self.has_deltas)?;
         again.store.check()?;
         let marks = |view: &varve_engine::mvcc::View| (view.applied(), view.hash());
         if marks(&again.store.view()) != marks(&last) {
@@ -195,16 +213,11 @@ impl Workload {
     }
 }
 
-fn rotations(system: &System) -> u64 {
-    let stats = system.wal.stats();
-    stats.rotations.load(Relaxed)
-}
-
 /// Visits about `budget` crash states of one workload. A state is a prefix of the disk
 /// operations, with all unsynced data lost, with all of it kept, or with some sectors
 /// lost.
-fn enumerate(seed: u64, budget: u64) -> u64 {
-    let work = Workload::record(seed, ENTRIES, Mistake::None);
+fn enumerate(seed: u64, budget: u64, has_deltas: bool) -> u64 {
+    let work = Workload::record(seed, ENTRIES, Mistake::None, has_deltas);
     let start = work.known[0].operations;
     let total = (work.disk.op_count() - start) as u64 + 1;
     let seeds = budget.div_ceil(total).max(3);
@@ -239,11 +252,21 @@ fn enumerate(seed: u64, budget: u64) -> u64 {
         visited as f64 / seconds
     );
     assert!(work.checkpoints > 20 && work.rotations > 5);
+    assert_eq!(work.forms.map(|count| count > 0), [has_deltas; 3]);
     visited
 }
 
 #[test]
 fn every_acknowledged_entry_survives_a_power_loss_at_every_operation() {
+    enumerate_workloads(false);
+}
+
+#[test]
+fn every_compressed_transaction_survives_a_power_loss_at_every_operation() {
+    enumerate_workloads(true);
+}
+
+fn enumerate_workloads(has_deltas: bool) {
     let budget = variable("VARVE_CRASH_STATES", 300);
     let first = variable("VARVE_CRASH_SEED", 1);
     let started = Instant::now();
@@ -257,7 +280,7 @@ fn every_acknowledged_entry_survives_a_power_loss_at_every_operation() {
                 return;
             }
             let states = STATES_PER_WORKLOAD.min(budget - number * STATES_PER_WORKLOAD);
-            visited.fetch_add(enumerate(first + number, states), Relaxed);
+            visited.fetch_add(enumerate(first + number, states, has_deltas), Relaxed);
         }
     };
     std::thread::scope(|scope| {
@@ -279,7 +302,7 @@ fn every_acknowledged_entry_survives_a_power_loss_at_every_operation() {
 #[test]
 fn applying_before_logging_and_releasing_the_log_too_early_are_caught() {
     for mistake in [Mistake::ApplyEarly, Mistake::ReleaseEarly] {
-        let work = Workload::record(5, 120, mistake);
+        let work = Workload::record(5, 120, mistake, false);
         let start = work.known[0].operations;
         let mut states = (start..=work.disk.op_count())
             .flat_map(|prefix| (0..3).map(move |seed| (prefix, seed)));

@@ -7,14 +7,16 @@ use std::sync::Arc;
 
 use varve_engine::backend::conformance::Random;
 use varve_engine::backend::memory::Memory;
-use varve_engine::backend::{Applied, Backend};
+use varve_engine::backend::{Applied, Backend, compressed};
 use varve_engine::btree::{Btree, Options};
 use varve_engine::disk::{Disk, SimDisk};
-use varve_engine::mvcc::{BatchOptions, CompactBudget, DeletionLimits, Store, View};
+use varve_engine::mvcc::{
+    BatchOptions, CompactBudget, CompressedValues, DeletionLimits, Store, View, WriteTxn,
+};
 use varve_engine::wal::{Group, Identity, Lsn, Wal, WalConfig};
 use varve_types::{
     Command, CompactionRequest, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
-    PutRequest, RangeRequest, RequestOp, TxnRequest,
+    PutRequest, RangeRequest, RequestOp, TxnRequest, opcode,
 };
 
 pub(crate) const WAL_DIR: &str = "/data/wal";
@@ -51,8 +53,15 @@ impl Logged {
         }
     }
 
-    pub(crate) fn command(&self) -> Command<'_> {
-        Command::decode_body(self.opcode, &self.body).expect("was encoded here")
+    fn apply(&self, txn: &mut WriteTxn<'_>) -> Result<(), Failed> {
+        if self.opcode != opcode::COMPRESSED_TXN {
+            txn.apply_silent(&Command::decode_body(self.opcode, &self.body)?)?;
+            return Ok(());
+        }
+        let (request, values) = CompressedValues::split(&self.body).expect("was encoded here");
+        txn.apply_with(&Command::Txn(request), &values, false)?
+            .result?;
+        Ok(())
     }
 }
 
@@ -110,6 +119,27 @@ pub(crate) fn random_command(random: &mut Random, revision: i64) -> Logged {
     })
 }
 
+/// Returns an update of one of a few objects, as a member with the state `view` proposes it.
+pub(crate) fn random_update(random: &mut Random, view: &View) -> Logged {
+    let key = [b'o', random.below(6) as u8];
+    let found = view.get(&key, |kv| (kv.mod_revision, kv.value.to_vec()));
+    let (revision, mut value) = found.expect("memory does not fail").unwrap_or_default();
+    if value.is_empty() || random.below(5) == 0 {
+        let length = [1500, 3000, 17_000][random.below(3)];
+        value = Vec::from_iter((0..length).map(|_| random.below(4) as u8));
+    }
+    let at = random.below(value.len());
+    value[at] ^= 0x40;
+    let request = TxnRequest {
+        compare: vec![Compare::equal(&key, CompareTarget::Mod(revision))],
+        success: vec![RequestOp::Put(PutRequest::new(&key, &value))],
+        failure: Vec::new(),
+    };
+    let plain = Logged::new(&Command::Txn(request.clone()));
+    let opcode = opcode::COMPRESSED_TXN;
+    (view.compress(&request, plain.body.len())).map_or(plain, |body| Logged { opcode, body })
+}
+
 /// An entry found in the log when it was opened.
 struct Record {
     index: u64,
@@ -151,11 +181,14 @@ fn encode(index: u64, commands: &[Logged], group: &mut Group) {
 
 pub(crate) type Failed = Box<dyn std::error::Error>;
 
-/// Applies one log entry.
+/// Applies one log entry, every second one as a busy member does.
 pub(crate) fn apply(store: &mut Store, index: u64, commands: &[Logged]) -> Result<(), Failed> {
     let mut txn = store.begin(BatchOptions::default())?;
+    if index.is_multiple_of(2) {
+        txn.prefer_speed();
+    }
     for command in commands {
-        txn.apply_silent(&command.command())?;
+        command.apply(&mut txn)?;
     }
     txn.publish(Applied { term: 1, index })?;
     Ok(())
@@ -175,8 +208,15 @@ impl System {
     /// Opens log and store, and applies the entries that the store lacks. Also returns
     /// the state of the store before that.
     pub(crate) fn open(disk: &SimDisk) -> Result<(Self, Arc<View>), Failed> {
+        Self::open_with(disk, false)
+    }
+
+    pub(crate) fn open_with(disk: &SimDisk, has_deltas: bool) -> Result<(Self, Arc<View>), Failed> {
         let options = Options { map_bytes: 1 << 24 };
-        let backend: Arc<dyn Backend> = Arc::new(Btree::open(disk, Path::new(STORE), options)?);
+        let mut backend: Arc<dyn Backend> = Arc::new(Btree::open(disk, Path::new(STORE), options)?);
+        if has_deltas {
+            backend = compressed::wrap_with_quick_deltas(backend)?;
+        }
         let mut store = Store::open(backend.clone())?;
         // Unlike the model, this store defers most of the work of a range deletion.
         store.limit_deletions(DeletionLimits {
@@ -258,7 +298,7 @@ impl System {
             if number == commands.len() / 2 {
                 durable = self.backend.checkpoint()?.index;
             }
-            txn.apply_silent(&command.command())?;
+            command.apply(&mut txn)?;
         }
         txn.publish(Applied { term: 1, index })?;
         Ok(durable)

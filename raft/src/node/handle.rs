@@ -53,7 +53,7 @@ impl NodeHandle {
     }
 
     /// Returns the result of [`View::compress`], if the cluster can take such a command. A member
-    /// whose copy of a former value is damaged cannot apply its delta, and must heal. So the quorum
+    /// whose copy of a former value is damaged loses the new value too, and must heal. So the quorum
     /// must be able to spare a voter.
     pub fn compress(&self, txn: &TxnRequest<'_>, plain_bytes: usize) -> Option<Vec<u8>> {
         let version = || self.shared.membership.load().cluster_version();

@@ -202,3 +202,24 @@ async fn a_held_cluster_uses_only_formats_that_the_releases_of_its_version_read(
     assert!(cost_of_links(&cluster, 2).await < 0.5);
     assert_eq!(snapshot_of(&cluster, "raised").0, 2);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn healthy_members_log_deltas_only_from_cluster_version_7_on() {
+    // The stand-in keeps the version low until it is held. The other four voters can spare one.
+    let mut cluster = Cluster::prepare(5, &[]);
+    let fifth = Arc::new(Mutex::new(SECOND_RELEASE));
+    stand_in(cluster.members[4].peer_port, Arc::clone(&fifth));
+    (0..4).for_each(|index| cluster.spawn(index));
+    cluster.wait_healthy();
+    let member = &cluster.members[0];
+    for version in [6, 7] {
+        varvectl(member, &["cluster-version", "hold", &version.to_string()]);
+        *fifth.lock().unwrap() = ABSENT;
+        wait_for_version(&cluster.members[..4], version);
+        put_objects(&member.client(), 1).await;
+        assert_eq!(
+            member.metric("varve_wal_applied_deltas_total") > 0.0,
+            version == 7
+        );
+    }
+}

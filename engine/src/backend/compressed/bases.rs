@@ -94,6 +94,14 @@ pub(super) fn parent_of(mut stored: &[u8]) -> Option<BaseId> {
 }
 
 impl BaseHeader {
+    /// The base of a lost value. No store has it.
+    pub(super) const MISSING: Self = Self {
+        id: 0,
+        length: 0,
+        checksum: 0,
+        stored_bytes: 0,
+    };
+
     /// Returns the header and the stored form of the new base `bytes`, which `frame` holds.
     pub(super) fn encode(id: BaseId, bytes: &[u8], frame: &[u8]) -> (Self, Vec<u8>) {
         let checksum = crc32c::crc32c(bytes);
@@ -191,6 +199,10 @@ impl Weighter<BaseId, Base> for ByMemory {
     }
 }
 
+pub(super) fn lost_value() -> BackendError {
+    corrupt("a value is lost, because it came as a delta from a damaged version")
+}
+
 /// Is told of each stored base that is invalid.
 pub(super) type OnDamage<'d> = &'d dyn Fn(&BackendError);
 
@@ -271,7 +283,10 @@ impl BaseCache {
 
     /// Resizes the cache if the limit of memory has changed.
     pub(super) fn follow_memory(&self) {
-        self.bases.set_capacity(cache_bytes(self.most_bytes) as u64);
+        let bytes = cache_bytes(self.most_bytes) as u64;
+        if self.bases.capacity() != bytes {
+            self.bases.set_capacity(bytes);
+        }
     }
 }
 
@@ -300,6 +315,7 @@ impl<R: Read + ?Sized> Loader<'_, R> {
     fn load_from(&self, key: &[u8], id: BaseId, most_ancestors: u8) -> Result<Base> {
         match self.read.get(OWN_TREE, key) {
             Ok(Some(stored)) => self.decode(id, stored, most_ancestors),
+            Ok(None) if id == BaseHeader::MISSING.id => Err(lost_value()),
             Ok(None) => Err(corrupt(format!("base {id} is missing"))),
             // The damage may lie in a neighbour. The checksum of the base tells.
             Err(error) => (self.read.get_unverified(OWN_TREE, key))

@@ -66,6 +66,15 @@ impl Update<'_> {
         })
     }
 
+    /// Returns a stored form that has the header and the length of the value, but cannot be decoded.
+    pub(super) fn lost(&self) -> Vec<u8> {
+        let length = self.header.len() + self.encoding.length;
+        let mut head = self.header.to_vec();
+        head.resize(self.codec.head_bytes(length).min(length), 0);
+        let delta = delta::from_end(&head, 0, head.len());
+        form::of_delta(self.codec.prefix(), length, &BaseHeader::MISSING, &delta)
+    }
+
     /// Returns the stored form of the value, if it is short. `former` is the delta from `base` to the
     /// former value, which has `former_length` bytes.
     fn stored_form(

@@ -8,8 +8,7 @@ use super::bases::{Base, BaseId};
 use super::similarity::{Index, Sketch};
 use crate::compression::{Backoff, delta, frame};
 use crate::tuning::{
-    DELTA_PERCENT, DELTA_SLACK_BYTES, MAX_COMPRESSED_PERCENT, MAX_UNCOPIED_KEYS, MIN_DELTA_BYTES,
-    SIMILAR_BASES,
+    DELTA_PERCENT, DELTA_SLACK_BYTES, MAX_COMPRESSED_PERCENT, MIN_DELTA_BYTES, SIMILAR_BASES,
 };
 
 const _: () = assert!(PEEKED_BYTES < MIN_DELTA_BYTES);
@@ -91,9 +90,9 @@ impl Encoder {
         choice
     }
 
-    /// Counts one more key for a base that the search has found. Returns whether it needs a copy.
-    pub(super) fn share(&mut self, id: BaseId) -> bool {
-        self.index.add_key(id) > MAX_UNCOPIED_KEYS
+    /// Counts one more key for a base that the search has found. Returns their number.
+    pub(super) fn share(&mut self, id: BaseId) -> u8 {
+        self.index.add_key(id)
     }
 
     /// Makes the value a base, unless it neither compresses nor resembles another value.

@@ -24,6 +24,8 @@ pub(super) struct Ledger {
     /// Whether each live value was stored with its [header](super::header), so that the engine's
     /// sums count its plain length.
     pub(super) has_plain_sums: bool,
+    /// Whether the ledger's page is damaged. The store then gets no new base, and no sweep.
+    pub(super) is_lost: bool,
 }
 
 impl Default for Ledger {
@@ -34,6 +36,7 @@ impl Default for Ledger {
             added_bytes: 0,
             dropped_bytes: 0,
             has_plain_sums: false,
+            is_lost: false,
         }
     }
 }
@@ -41,8 +44,17 @@ impl Default for Ledger {
 impl Ledger {
     /// Reads the ledger. Returns `None` if the store has never had an encoded value.
     pub(super) fn load(read: &(impl Read + ?Sized)) -> Result<Option<Self>> {
-        let Some(stored) = read.get(OWN_TREE, KEY)? else {
-            return Ok(None);
+        let stored = match read.get(OWN_TREE, KEY) {
+            Ok(Some(stored)) => stored,
+            Ok(None) => return Ok(None),
+            Err(error) if error.is_damage() => {
+                return Ok(Some(Self {
+                    next_id: BaseId::MAX,
+                    is_lost: true,
+                    ..Self::default()
+                }));
+            }
+            Err(error) => return Err(error),
         };
         match stored.as_chunks() {
             ([], []) => Ok(Some(Self::default())),
@@ -53,6 +65,7 @@ impl Ledger {
                     added_bytes: u64::from_le_bytes(added_bytes),
                     dropped_bytes: u64::from_le_bytes(dropped_bytes),
                     has_plain_sums: !flag.is_empty(),
+                    is_lost: false,
                 }))
             }
             _ => Err(corrupt("the mark of compressed values is invalid")),
@@ -60,6 +73,9 @@ impl Ledger {
     }
 
     pub(super) fn store(&self, batch: &mut dyn Batch) -> Result<()> {
+        if self.is_lost {
+            return Ok(());
+        }
         let fields = [
             self.next_id,
             self.kept_bytes,

@@ -34,7 +34,7 @@
 //! 3. Damaged bytes in a base or a delta give an error, never a wrong value.
 //! 4. After any finding of damage, no new value depends on an older base. Its cached copy may be the
 //!    only intact one, and the place of the damage does not tell which bases it has hit.
-//! 5. A base that serves more than 2 keys is stored twice.
+//! 5. A base that serves more than 2 keys is stored twice. From 32 keys on, the two share no page.
 
 mod bases;
 mod composition;
@@ -93,9 +93,8 @@ pub(crate) const MAX_RATIO: usize = 256;
 /// Minimum number of bytes that a peek returns in a revisioned store. They hold the revisions of a
 /// record, so its delta stores them as a literal. A compare or a list of keys then needs no base.
 const PEEKED_BYTES: usize = 40;
-/// Length from which a record has its hash, which lets a write replace it unread.
-const LONG_RECORD_BYTES: usize = 1024;
-/// The bytes of a long record that stay in its leaf: as many as without compression.
+/// The bytes of a record that stay in its leaf. They include its hash, which lets a write replace it
+/// unread.
 const LONG_PEEKED_BYTES: usize = 64;
 
 const NAME: &str = "compression";
@@ -213,7 +212,7 @@ pub(crate) fn wrap_as(
 
 /// Returns whether a store may have encoded values.
 fn is_marked(read: &(impl Read + ?Sized)) -> Result<bool> {
-    Ok(read.get(OWN_TREE, ledger::KEY)?.is_some())
+    Ok(Ledger::load(read)?.is_some())
 }
 
 /// Returns whether the engine's sums count each live value with its plain length.
@@ -312,7 +311,7 @@ impl Codec {
     /// Returns the length of the first literal for a value whose record header has an unknown length.
     fn head_bytes(&self, length: usize) -> usize {
         let least = self.least_head_bytes(length);
-        if self.tag.is_some() || length < LONG_RECORD_BYTES {
+        if self.tag.is_some() {
             return least;
         }
         least.max(LONG_PEEKED_BYTES)
@@ -455,7 +454,7 @@ impl Engine {
         let used_bytes = || self.inner.stats().used_bytes;
         let lacks_headers = !ledger.has_plain_sums
             && ledger.base_bytes() > 0
-            && self.layer.codec.method == Method::Delta
+            && self.layer.codec.method != Method::Lz4
             && self.inner.name() == BTREE;
         lacks_headers && !lock(&self.sweeps).has_begun
             || may_free
@@ -518,9 +517,10 @@ impl Backend for Engine {
         }
     }
 
-    fn checkpoint(&self) -> Result<Applied> {
+    fn checkpoint_reason(&self, has_time: bool) -> Option<CheckpointReason> {
+        // The upkeep asks several times a second, also in a store without writes.
         self.layer.cache.follow_memory();
-        self.inner.checkpoint()
+        self.inner.checkpoint_reason(has_time)
     }
 
     fn wants_vacuum(&self, idle: bool) -> bool {
@@ -561,7 +561,7 @@ impl Backend for Engine {
         fn lock_in_memory(&self);
         fn expect_writes(&self, count: u64);
         fn wants_checkpoint(&self, has_time: bool) -> bool;
-        fn checkpoint_reason(&self, has_time: bool) -> Option<CheckpointReason>;
+        fn checkpoint(&self) -> Result<Applied>;
         fn lacks_room(&self) -> bool;
         fn truncate_step(&self, max_bytes: u64) -> Result<bool>;
         fn stats(&self) -> Stats;

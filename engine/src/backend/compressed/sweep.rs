@@ -57,8 +57,8 @@ impl Marks {
 pub(super) struct Findings {
     /// The bases that no value refers to.
     pub(super) unused: Vec<BaseId>,
-    /// The bases that need a copy.
-    pub(super) shared: Vec<BaseId>,
+    /// The bases that need a copy, each with the number of its keys.
+    pub(super) shared: Vec<(BaseId, u8)>,
     /// The encoded values and the bases that may have to be put again: they lack their header, or
     /// may lie in a damaged page.
     pub(super) doubtful: Vec<(TreeId, Vec<u8>)>,
@@ -76,7 +76,7 @@ pub(super) struct Place {
     /// The ledger as it was when the sweep started.
     before: Ledger,
     kept_bytes: u64,
-    /// Whether all encoded live values so far were put again.
+    /// Whether all encoded values so far were put again.
     pub(super) adds_headers: bool,
     /// Whether the store has damage.
     pub(super) repairs: bool,
@@ -181,7 +181,7 @@ impl Place {
                         marks.add(base, is_live.into());
                     }
                     *budget -= 1;
-                    let is_doubtful = self.repairs || self.adds_headers && is_live;
+                    let is_doubtful = self.repairs || self.adds_headers;
                     if is_doubtful && !store.is_as_it_is(tree, &stored) {
                         findings.doubtful.push((tree, key.to_vec()));
                         *budget = budget.saturating_sub(stored.length / SWEEP_ENTRY_BYTES);
@@ -233,9 +233,9 @@ impl Place {
                 match store.inner.peek(OWN_TREE, &copy) {
                     Ok(Some(stored)) => {
                         self.kept_bytes += stored.length as u64;
-                        places.push(copy);
+                        places.extend(self.repairs.then_some(copy));
                     }
-                    Ok(None) if keys > MAX_UNCOPIED_KEYS => findings.shared.push(id),
+                    Ok(None) if keys > MAX_UNCOPIED_KEYS => findings.shared.push((id, keys)),
                     _ => {}
                 }
                 let places = places.iter().filter(|_| is_doubtful);

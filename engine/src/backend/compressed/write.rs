@@ -21,7 +21,10 @@ use crate::backend::{
 use crate::compression::{delta, looks_random};
 use crate::forward::forward;
 use crate::threads::{MutexGuard, lock};
-use crate::tuning::{MAX_BASE_BYTES, MAX_SWEEP_STEP_PUTS, MIN_DELTA_BYTES, SWEEP_STEP_ENTRIES};
+use crate::tuning::{
+    MAX_BASE_BYTES, MAX_SWEEP_STEP_PUTS, MAX_UNCOPIED_KEYS, MIN_APART_COPY_KEYS, MIN_DELTA_BYTES,
+    SWEEP_STEP_ENTRIES,
+};
 
 /// The state of the compression layer's writer that is kept from one batch to the next.
 #[derive(Default)]
@@ -148,6 +151,12 @@ impl<'b> CompressedBatch<'b> {
         stored_id.max(self.writer.next_id)
     }
 
+    /// Returns false if the ledger or the leaf for the next base is damaged.
+    fn can_add_base(&self) -> bool {
+        let key = bases::key_of(self.new_base_id());
+        self.ledger.is_none_or(|it| !it.is_lost) && self.store.inner.peek(OWN_TREE, &key).is_ok()
+    }
+
     /// Returns the lowest id of the bases that were made after the last finding of damage.
     fn first_trusted_id(&mut self) -> BaseId {
         let findings = self.engine.findings();
@@ -194,11 +203,13 @@ impl<'b> CompressedBatch<'b> {
             None => return Ok(None),
             Some(Choice::Delta(base, delta)) => {
                 let id = base.header.id;
-                if !origin.bases.contains(&id) && self.writer.encoder.share(id) {
-                    self.copy_base(id)?;
+                if !origin.bases.contains(&id) {
+                    let keys = self.writer.encoder.share(id);
+                    self.copy_base(id, keys)?;
                 }
                 (base.header, delta)
             }
+            Some(Choice::NewBase { .. }) if !self.can_add_base() => return Ok(None),
             Some(Choice::NewBase { frame, start }) => {
                 let adopted = u64::from(request.frame.is_some());
                 (layer.counters.adopted_frames).fetch_add(adopted, Ordering::Relaxed);
@@ -224,21 +235,34 @@ impl<'b> CompressedBatch<'b> {
         Ok(header)
     }
 
-    /// Stores a base a second time, unless it has a copy or cannot be read.
-    fn copy_base(&mut self, id: BaseId) -> Result<()> {
-        let inner = &mut self.store.inner;
-        let key = bases::key_of_copy(id);
-        if !matches!(inner.peek(OWN_TREE, &key), Ok(None)) {
+    /// Gives a base the copy that its number of `keys` calls for, unless the base cannot be read.
+    fn copy_base(&mut self, id: BaseId, keys: u8) -> Result<()> {
+        if keys <= MAX_UNCOPIED_KEYS {
             return Ok(());
         }
+        let inner = &mut self.store.inner;
+        let key = bases::key_of_copy(id);
+        let is_apart = keys >= MIN_APART_COPY_KEYS;
+        let is_new = match inner.peek(OWN_TREE, &key) {
+            Ok(None) => true,
+            // The move is repeated at each doubling, because its batch may have been dropped.
+            Ok(Some(_)) if is_apart && keys.is_power_of_two() => false,
+            _ => return Ok(()),
+        };
         let Ok(Some(stored)) = inner.get(OWN_TREE, &bases::key_of(id)) else {
             return Ok(());
         };
         let stored = stored.into_owned();
-        inner.put(OWN_TREE, &key, &stored)?;
-        self.note_encoded().added_bytes += stored.len() as u64;
-        let counters = &self.engine.layer.counters;
-        counters.copied_bases.fetch_add(1, Ordering::Relaxed);
+        if is_apart {
+            inner.put_apart(OWN_TREE, &key, &stored)?;
+        } else {
+            inner.put(OWN_TREE, &key, &stored)?;
+        }
+        if is_new {
+            self.note_encoded().added_bytes += stored.len() as u64;
+            let counters = &self.engine.layer.counters;
+            counters.copied_bases.fetch_add(1, Ordering::Relaxed);
+        }
         Ok(())
     }
 
@@ -273,6 +297,18 @@ impl<'b> CompressedBatch<'b> {
             encoding,
             limit: short_delta_bytes(length, codec.head_bytes(length)),
         };
+        if encoding.is_lost {
+            self.put_lost(
+                tree,
+                key,
+                &update.lost(),
+                Keep {
+                    head: &head,
+                    ..keep
+                },
+            )?;
+            return Ok(true);
+        }
         if self.is_hurried {
             update.limit = update.limit.max(length / 2);
         }
@@ -298,7 +334,7 @@ impl<'b> CompressedBatch<'b> {
             };
             self.store.inner.put_and_keep(tree, key, &stored, keep)?;
             counters.composed_deltas.fetch_add(1, Ordering::Relaxed);
-        } else if let Some(promotion) = promotion.flatten() {
+        } else if let Some(promotion) = promotion.flatten().filter(|_| self.can_add_base()) {
             self.count_base(&promotion.base);
             let base = Keep {
                 tree: OWN_TREE,
@@ -315,6 +351,16 @@ impl<'b> CompressedBatch<'b> {
         self.count_put();
         counters.deltas.fetch_add(1, Ordering::Relaxed);
         Ok(true)
+    }
+
+    /// Puts the stored form of a lost value, and reports the loss as damage.
+    #[cold]
+    fn put_lost(&mut self, tree: TreeId, key: &[u8], stored: &[u8], keep: Keep<'_>) -> Result<()> {
+        self.engine.layer.note_if_damage(&bases::lost_value());
+        self.note_encoded();
+        let (_, base) = self.examine(tree, key)?;
+        self.mark(base);
+        self.store.inner.put_and_keep(tree, key, stored, keep)
     }
 
     /// Puts a value that drops the former one.
@@ -434,10 +480,14 @@ impl<'b> CompressedBatch<'b> {
                 None => store.salvage(tree, key),
             },
         };
+        let is_copy =
+            tree == OWN_TREE && bases::id_of(key).is_some_and(|id| key == bases::key_of_copy(id));
         match stored {
-            Some(stored) => self.store.inner.put(tree, key, &stored).map(|()| true),
-            None => Ok(false),
+            Some(stored) if is_copy => self.store.inner.put_apart(tree, key, &stored)?,
+            Some(stored) => self.store.inner.put(tree, key, &stored)?,
+            None => return Ok(false),
         }
+        Ok(true)
     }
 
     /// Begins a sweep if one is requested, and none is under way.
@@ -483,6 +533,13 @@ impl Batch for CompressedBatch<'_> {
     fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
         let stored = self.encode(tree, value, Origin::default())?;
         self.store.inner.put_near(tree, key, &stored)
+    }
+
+    fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
+        if !self.store.codec().skips(tree) {
+            return self.put(tree, key, value);
+        }
+        self.store.inner.put_apart(tree, key, value)
     }
 
     fn put_copy(
@@ -621,8 +678,8 @@ impl Batch for CompressedBatch<'_> {
         for (tree, key) in findings.doubtful {
             place.adds_headers &= self.put_again(tree, &key, place.adds_headers)?;
         }
-        for id in findings.shared.into_iter().filter(|_| has_room) {
-            self.copy_base(id)?;
+        for (id, keys) in findings.shared.into_iter().filter(|_| has_room) {
+            self.copy_base(id, keys)?;
         }
         self.store.inner.use_reserve();
         for id in findings.unused {

@@ -85,7 +85,7 @@ pub(crate) struct PageFile {
     split_groups: Mutex<FxHashSet<usize>>,
     /// Numbers of the pages that were found corrupt after their first use. Reading one fails until it is
     /// rewritten.
-    condemned: Mutex<BTreeSet<PageNumber>>,
+    pub(super) condemned: Mutex<BTreeSet<PageNumber>>,
     /// Damaged pages found so far.
     damage: DamageLog,
     pub(crate) misses: Misses,

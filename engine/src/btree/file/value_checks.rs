@@ -5,6 +5,7 @@
 //! - All 16 pages of a segment are marked as verified when the segment is begun, or verified as a
 //!   whole. So an unmarked page belongs to a segment that is unchanged since the store was opened,
 //!   or that is marked as corrupt.
+//! - Of a segment that is marked as corrupt, only the pages that match its trailer are verified.
 //! - Damage is reported only if the checksum of the whole segment is wrong. A damaged trailer alone
 //!   is not an error.
 
@@ -16,6 +17,7 @@ use super::page_file::PageFile;
 use crate::backend::Result;
 use crate::btree::page::{Extent, PAGE_BYTES, SEGMENT_BYTES, SEGMENT_PAGES, ValuePlace, extent_of};
 use crate::btree::value_log::{Segment, Trailer};
+use crate::threads::lock;
 use crate::tuning::MAX_MISSING_TRAILERS;
 
 /// Tracks which values in the value log have had their checksums verified.
@@ -153,20 +155,19 @@ impl PageFile {
 
     /// Verifies a value segment before its values are relocated. Returns false if the segment was
     /// verified as a whole earlier, and fails its checksum now. Returns true for any other
-    /// corruption: each read then verifies its own pages, so the intact values can still be
-    /// relocated.
+    /// corruption. The values of the intact pages can still be relocated.
     pub(crate) fn verify_segment_again(&self, index: usize, segment: Segment) -> bool {
         if self.checks.verified.contains(extent_of(index)) {
             return self.check_segment(index, segment).is_ok();
         }
         if self.verify_segment_once(index).is_err() {
-            self.checks.verified.remove(extent_of(index));
+            self.condemn_segment(index, segment, None);
         }
         true
     }
 
     /// Fails if a value segment of a pinned state does not match its checksum. If reads have trusted
-    /// the whole segment so far, they fail from now on.
+    /// the whole segment so far, its damaged pages fail from now on.
     pub(crate) fn check_segment(&self, index: usize, segment: Segment) -> Result<()> {
         let first = extent_of(index).page;
         let bytes = self.content(index, segment)?;
@@ -174,10 +175,39 @@ impl PageFile {
         map.will_need(first.offset() as usize, bytes.len());
         segment.check(bytes).map_err(|what| {
             if self.checks.verified.contains(extent_of(index)) {
-                self.condemn(first);
+                self.condemn_segment(index, segment, None);
             }
             self.damaged(first, what)
         })
+    }
+
+    /// Marks a value segment as corrupt. A page stays readable if it matches the trailer, both in memory
+    /// and in the bytes that were read `on_disk`, and no earlier call has rejected it.
+    pub(crate) fn condemn_segment(&self, index: usize, segment: Segment, on_disk: Option<&[u8]>) {
+        let extent = extent_of(index);
+        let proof = (self.stored_trailer(index, segment)).zip(self.content(index, segment).ok());
+        let mut condemned = lock(&self.condemned);
+        let is_first = condemned.insert(extent.page);
+        for (number, page) in extent.iter().map(Extent::one).enumerate() {
+            let matches = proof.is_some_and(|(trailer, content)| {
+                trailer.matches(content, number)
+                    && on_disk.is_none_or(|bytes| trailer.matches(bytes, number))
+            });
+            if !matches {
+                self.checks.verified.remove(page);
+            } else if is_first {
+                self.checks.verified.insert(page);
+            }
+        }
+    }
+
+    /// Reads the trailer of a segment, if it has a valid one. Avoids the map, because a batch may
+    /// still append to the segment.
+    fn stored_trailer(&self, index: usize, segment: Segment) -> Option<Trailer> {
+        let place = segment.trailer_place(index)?;
+        let mut bytes = vec![0; place.len()];
+        self.file().read_at(&mut bytes, place.offset()).ok()?;
+        Some(Trailer::decode(&bytes, segment.length.into())).filter(|it| it.crc() == segment.crc)
     }
 
     /// Computes the checksum trailer of a value segment from its bytes. Returns `None` if they are

@@ -27,11 +27,7 @@ use crate::btree::value_log::{StepEnd, VacuumPass};
 use crate::btree::write::{BatchPages, TreeWriter, bulk, check_length, prefetch};
 use crate::mutations::{Mutation, is_on};
 use crate::threads::MutexGuard;
-use crate::tuning::VACUUM_STEP_BYTES;
-
-/// Maximum combined bytes of key and value for which [`Batch::put_near`] forces the value inline into the
-/// leaf. Larger entries are stored as by a normal put.
-const MAX_NEAR_BYTES: usize = 512;
+use crate::tuning::{MAX_NEAR_BYTES, VACUUM_STEP_BYTES};
 
 #[derive(Debug)]
 pub(crate) struct WriteBatch<'b> {
@@ -350,6 +346,10 @@ impl Batch for WriteBatch<'_> {
             overflow: false,
         };
         self.write(tree, |writer| writer.put_cell(&cell, value.len()))
+    }
+
+    fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
+        self.write(tree, |writer| writer.put_apart(key, value))
     }
 
     fn keep_headers(&mut self, headers: Arc<dyn Headers>) -> bool {

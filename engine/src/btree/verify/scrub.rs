@@ -143,11 +143,14 @@ impl Scrubber<'_> {
         if !self.read(first, length.div_ceil(PAGE_BYTES) as u64) {
             return;
         }
-        if let Err(what) = segment.check(&self.buffer) {
-            self.damaged(first, what);
-        } else if !self.page_file.shows(first, &self.buffer[..length]) {
-            self.damaged(first, CHANGED_IN_MEMORY);
-        }
+        let on_disk = &self.buffer[..length];
+        let error = match segment.check(on_disk) {
+            Ok(()) if self.page_file.shows(first, on_disk) => return,
+            Ok(()) => self.page_file.damaged(first, CHANGED_IN_MEMORY),
+            Err(what) => self.page_file.damaged(first, what),
+        };
+        (self.page_file).condemn_segment(first.group(), segment, Some(on_disk));
+        self.step.damage.push(error);
     }
 
     /// Verifies the meta page of the last checkpoint, but not the other meta page.

@@ -17,7 +17,7 @@ use crate::btree::file::{BatchToken, Claim, PageFile, StateView};
 use crate::btree::page::{
     Bitmap, Extent, Freed, Kind, MAX_INLINE_ENTRY_BYTES, MAX_SEGMENT_VALUE_BYTES, MAX_SHORT_BYTES,
     META_PAGES, OverflowRef, PageNumber, PathStep, Place, Root, StateNumber, StoreState, TreePage,
-    ValuePlace, extent_of, joined, run_pages,
+    ValuePlace, joined, run_pages,
 };
 use crate::btree::read::Path;
 use crate::btree::space::{Leftovers, Space};
@@ -157,12 +157,9 @@ impl<'b> BatchPages<'b> {
     /// checksum covers all its values, so verified segments are added to `segments` and not
     /// verified again.
     pub(crate) fn is_intact(&self, place: Place, segments: &mut Bitmap) -> bool {
-        let view = self.view();
-        let (first, is_intact) = match place {
-            _ if is_on(Mutation::MovedUnverified) => return true,
-            Place::Segment(position) if segments.contains(position.segment() as u64) => {
-                return true;
-            }
+        match place {
+            _ if is_on(Mutation::MovedUnverified) => true,
+            Place::Segment(position) if segments.contains(position.segment() as u64) => true,
             Place::Segment(position) => {
                 let index = position.segment();
                 let segment = self.store.space().segments().get(index);
@@ -171,14 +168,14 @@ impl<'b> BatchPages<'b> {
                     !segment.exists() || self.page_file().verify_segment_again(index, segment);
                 segments.grow(index as u64 + 1);
                 segments.set(index as u64, true);
-                (extent_of(index).page, is_intact)
+                is_intact
             }
-            Place::Run(run) => (run.page, view.has_its_checksum(run)),
-        };
-        if !is_intact {
-            self.changed(first);
+            Place::Run(run) if self.view().has_its_checksum(run) => true,
+            Place::Run(run) => {
+                self.changed(run.page);
+                false
+            }
         }
-        is_intact
     }
 
     /// Marks a page that was altered since it was first verified as corrupt, so that further reads
@@ -466,6 +463,10 @@ impl<'b> BatchPages<'b> {
         if bytes.len() <= MAX_SEGMENT_VALUE_BYTES {
             return Ok(Place::Segment(self.append(bytes)?));
         }
+        self.store_in_run(bytes)
+    }
+
+    pub(super) fn store_in_run(&mut self, bytes: &[u8]) -> Result<Place> {
         let pages = run_pages(bytes.len());
         let page_file = self.page_file();
         let extent =

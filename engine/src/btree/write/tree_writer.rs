@@ -12,8 +12,8 @@ use super::split::{self, Split};
 use super::{merge, spill};
 use crate::backend::{BackendError, Headers, Result, Sums, TreeId};
 use crate::btree::page::{
-    Child, Delta, Kind, MAX_KEY_BYTES, MAX_VALUE_BYTES, NewCell, PageNumber, PathStep, Place, Root,
-    Value, ValuePlace, is_position_only, minus,
+    COPIED_BYTES, Child, Delta, Kind, LongValue, MAX_KEY_BYTES, MAX_VALUE_BYTES, NewCell,
+    PageNumber, PathStep, Place, Root, Value, ValuePlace, is_position_only, minus,
 };
 use crate::btree::read::TreeCursor;
 
@@ -91,6 +91,22 @@ impl TreeWriter<'_, '_> {
             }
         }
         Ok(place)
+    }
+
+    /// Sets `key` to `value`, which gets an overflow run whatever its length.
+    pub(crate) fn put_apart(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+        check_length(key, value)?;
+        let Some(copied) = value.get(..COPIED_BYTES) else {
+            return self.put(key, value);
+        };
+        let mut payload = Vec::new();
+        LongValue::new(self.pages.store_in_run(value)?, copied).append_to(&[], &mut payload);
+        let cell = NewCell {
+            key,
+            payload: &payload,
+            overflow: true,
+        };
+        self.put_cell(&cell, value.len())
     }
 
     /// Returns whether the payload of the cell that was found is the value and nothing else.

@@ -438,6 +438,7 @@ impl Batch for Mask<Box<dyn Batch + '_>> {
         fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> backend::Result<()>;
         fn delete(&mut self, tree: TreeId, key: &[u8]) -> backend::Result<bool>;
         fn put_and_keep(&mut self, tree: TreeId, key: &[u8], value: &[u8], keep: Keep<'_>) -> backend::Result<()>;
+        fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> backend::Result<()>;
         fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> backend::Result<()>;
         fn put_copy(&mut self, tree: TreeId, key: &[u8], value: &[u8], original: Original<'_>) -> backend::Result<()>;
         fn put_encoded(&mut self, tree: TreeId, key: &[u8], value: &[u8], keep: Option<Keep<'_>>, encoding: Encoding<'_>) -> backend::Result<bool>;

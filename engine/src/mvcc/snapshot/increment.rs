@@ -397,7 +397,7 @@ impl BatchWriter<'_> {
                 return copy_mark(&mut state.dating, &mut *self.batch, mark);
             }
             META if key.starts_with(RESERVED) => return Ok(()),
-            META => {}
+            META => return crate::mvcc::entries::put_meta(&mut *self.batch, key, value),
             _ => return Err(refused(format!("an entry of tree {}", tree.0))),
         }
         Ok(self.batch.put(tree, key, value)?)

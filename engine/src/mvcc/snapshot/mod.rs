@@ -384,6 +384,9 @@ impl SnapshotSink {
         for (tree, entries) in &parts {
             match *tree {
                 UNDO_LOG if self.stores_deltas => append_changes(&mut *batch, entries)?,
+                META => (entries.iter()).try_for_each(|(name, record)| {
+                    super::entries::put_meta(&mut *batch, name, record)
+                })?,
                 tree => batch.append(tree, entries)?,
             }
         }

@@ -210,16 +210,61 @@ fn a_damaged_former_version_gives_no_delta_and_no_value() {
             }
             let txn = update(b"a", bench.revision(), &value);
             let body = bench.compress(&txn).unwrap();
+            drop(bench);
             decay(&*engine, offset);
             let mut bench = ManuallyDrop::new(Bench::with_deltas(&engine));
             assert_eq!(bench.compress(&txn), None);
-            let error = bench.run_body(&body, Load { is_busy, ..BUSY });
-            let is_damage = match error.unwrap_err() {
+            let applied = bench.run_body(&body, Load { is_busy, ..BUSY });
+            let is_damage = match applied.and_then(|_| bench.value_of_a()).unwrap_err() {
                 MvccError::Backend(error) => error.is_damage(),
                 error => matches!(error, MvccError::Damaged { .. }),
             };
             assert!(is_damage, "byte {offset}");
+        }
+    }
+}
+
+#[test]
+fn a_delta_from_a_damaged_version_costs_only_its_key_and_the_member_stays_in_step() {
+    for (is_delta, offset) in [(false, 1500), (true, 50)] {
+        for is_watched in [false, true] {
+            let [(mut healthy, _), (_, engine)] = [(); 2].map(|()| {
+                let (_, engine) = Bench::with_object();
+                let mut bench = Bench::with_deltas(&engine);
+                if is_delta {
+                    bench.update_to(&object(0, 1), Load::default());
+                }
+                (ManuallyDrop::new(bench), engine)
+            });
             decay(&*engine, offset);
+            let mut damaged = ManuallyDrop::new(Bench::with_deltas(&engine));
+            let load = Load { is_watched, ..BUSY };
+            for version in 2..4 {
+                let value = object(0, version);
+                let body = healthy
+                    .compress(&update(b"a", healthy.revision(), &value))
+                    .unwrap();
+                let [one, other] = [&mut *healthy, &mut *damaged].map(|it| {
+                    let reply = it.run_body(&body, load).unwrap();
+                    (
+                        reply,
+                        it.store.view().hash(),
+                        it.store.view().bytes_in_use(),
+                    )
+                });
+                assert_eq!(one, other);
+                assert!(damaged.store.backend().damage().places > 0);
+                damaged.value_of_a().unwrap_err();
+            }
+            damaged.put_with(PutRequest::new(b"a", b"new")).unwrap();
+            assert_eq!(damaged.value_of_a().unwrap(), b"new");
+            // A compaction makes the store whole, unless `decay` has taken a header out of its leaf.
+            if !is_delta {
+                let revision = damaged.revision();
+                damaged.compact(revision).unwrap();
+                deltas::finish_upkeep(&mut damaged.store);
+                damaged.store.check().unwrap();
+            }
         }
     }
 }

@@ -52,20 +52,25 @@ fn engine(disk: &SimDisk, has_deltas: bool) -> Arc<dyn Backend> {
 /// Returns a reopened store with two versions of each key, in which a byte of each value is damaged.
 /// All keys have a lease.
 fn damaged(has_deltas: bool) -> Store {
+    damaged_with(has_deltas, 3000)
+}
+
+/// Like [`damaged`], with values that share `common_bytes`.
+fn damaged_with(has_deltas: bool, common_bytes: usize) -> Store {
+    let common = text(0, common_bytes);
     let disk = SimDisk::new();
     let mut bench = Bench::on(engine(&disk, has_deltas));
     let grant = LeaseGrantRequest { id: LEASE, ttl: 9 };
     bench.done(&Command::LeaseGrant(grant));
     // The first value becomes the base, which is compressed.
-    bench
-        .put_with(PutRequest::new(b"first", &text(0, 3000)))
-        .unwrap();
+    bench.put_with(PutRequest::new(b"first", &common)).unwrap();
     let unused = text(u64::MAX, 3000);
     bench.put_with(PutRequest::new(b"gone", &unused)).unwrap();
     bench.delete("gone");
     let versions = || (0..2).flat_map(|version| (0..KEYS).map(move |number| (number, version)));
     for (number, version) in versions() {
-        let (key, value) = (key(number), object(number, version));
+        let key = key(number);
+        let value = [&common[..], &own_part(number, version)].concat();
         let put = PutRequest::new(&key, &value);
         bench
             .put_with(PutRequest {
@@ -76,16 +81,23 @@ fn damaged(has_deltas: bool) -> Store {
     }
     bench.store.backend().checkpoint().unwrap();
     drop(bench);
+    corrupt(
+        &disk,
+        versions().map(|(number, version)| own_part(number, version)[100..].to_vec()),
+    );
+    Store::open(engine(&disk, has_deltas)).unwrap()
+}
+
+/// Changes the first byte of each of these parts of the store's file.
+fn corrupt(disk: &SimDisk, parts: impl IntoIterator<Item = Vec<u8>>) {
     let file = disk.open(path(), OpenMode::Existing).unwrap();
     let mut bytes = vec![0; file.len().unwrap() as usize];
     file.read_at(&mut bytes, 0).unwrap();
     drop(file);
-    for (number, version) in versions() {
-        let wanted = &own_part(number, version)[100..132];
-        let at = bytes.windows(32).position(|it| it == wanted).unwrap();
+    for part in parts {
+        let at = bytes.windows(32).position(|it| it == &part[..32]).unwrap();
         disk.corrupt(path(), at as u64, 1).unwrap();
     }
-    Store::open(engine(&disk, has_deltas)).unwrap()
 }
 
 /// Applies a command as a member does.
@@ -110,7 +122,7 @@ fn compact_all(store: &mut Store) {
     finish_upkeep(store);
 }
 
-fn finish_upkeep(store: &mut Store) {
+pub(super) fn finish_upkeep(store: &mut Store) {
     while store
         .tidy(&mut Upkeep::default(), Instant::now(), false)
         .unwrap()
@@ -207,6 +219,56 @@ fn a_damaged_value_can_be_overwritten_and_deleted_in_each_way() {
 }
 
 #[test]
+fn a_short_damaged_delta_can_be_overwritten_and_deleted_and_its_lease_revoked() {
+    let mut store = damaged_with(true, 500);
+    for command in [
+        Command::Put(PutRequest::new(&key(3), b"new")),
+        Command::DeleteRange(DeleteRangeRequest::key(&key(4))),
+        Command::LeaseRevoke(LeaseRevokeRequest { id: LEASE }),
+    ] {
+        run(&mut store, &command, true).0.result.unwrap();
+    }
+    compact_all(&mut store);
+    assert_eq!(store.view().range(&keys()).unwrap().kvs.len(), 1);
+    store.view().check().unwrap();
+}
+
+#[test]
+fn a_transaction_that_lists_many_damaged_values_says_whether_it_has_written() {
+    let mut store = damaged_with(true, 9000);
+    let list = RequestOp::Range(keys());
+    let creation = Command::Txn(TxnRequest {
+        compare: vec![Compare::equal(b"new", CompareTarget::Version(0))],
+        success: vec![RequestOp::Put(put("new", "")), list.clone()],
+        failure: vec![list],
+    });
+    for error in [ApiError::ReplyDamaged, ApiError::Corrupt] {
+        assert_eq!(run(&mut store, &creation, false).0.result, Err(error));
+    }
+}
+
+#[test]
+fn a_long_record_of_another_layer_survives_damage_to_the_values_around_it() {
+    let mut store = Store::open(engine(&SimDisk::new(), true)).unwrap();
+    let users = text(1, 3000);
+    let value = text(2, 100);
+    let mut txn = store.begin(BatchOptions::default()).unwrap();
+    txn.apply(&Command::Put(PutRequest::new(b"key", &value)))
+        .unwrap();
+    txn.put_meta(b"users", &users).unwrap();
+    txn.publish(Applied { term: 1, index: 1 }).unwrap();
+    let disk = SimDisk::new();
+    let target = engine(&disk, true);
+    copy(store.view(), Arc::clone(&target), 100_000).unwrap();
+    target.checkpoint().unwrap();
+    drop(target);
+    corrupt(&disk, [value]);
+    let view = Store::open(engine(&disk, true)).unwrap().view();
+    view.get(b"key", |_| ()).unwrap_err();
+    assert_eq!(view.meta(b"users").unwrap(), Some(users));
+}
+
+#[test]
 fn a_watch_with_previous_values_passes_the_damaged_ones_of_other_keys() {
     let mut store = damaged(true);
     run(&mut store, &Command::Put(put("first", "new")), false);
@@ -280,7 +342,7 @@ fn the_sums_count_plain_bytes_and_the_stored_bytes_stay_known() {
     let [plain, deltas] = [false, true].map(|has_deltas| {
         let mut bench = Bench::on(engine(&SimDisk::new(), has_deltas));
         for number in 0..3 * KEYS {
-            let value = &object(number, 0)[number as usize * 25..];
+            let value = &object(number, 0)[number as usize * 18..];
             bench
                 .put_with(PutRequest::new(&key(number % KEYS), value))
                 .unwrap();

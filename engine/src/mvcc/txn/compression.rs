@@ -19,8 +19,8 @@
 //! Invariants:
 //! 1. The transaction has the effect and the reply of the plain one.
 //! 2. The proposer verifies its copy of the former version, so its damage reaches no other member.
-//! 3. A member that builds a value from a damaged copy fails. Otherwise all members accept a value,
-//!    or all refuse the transaction before its first write.
+//! 3. A member whose copy is damaged loses the new value too, and never builds a wrong one. Otherwise
+//!    all members accept a value, or all refuse the transaction before its first write.
 //! 4. The values are together no longer than the declared length.
 
 use varve_types::{
@@ -206,6 +206,7 @@ impl<'a> CompressedValue<'a> {
             length: self.length,
             former_length: self.former.map(|_| former_length),
             bytes: self.bytes,
+            is_lost: false,
         }
     }
 }

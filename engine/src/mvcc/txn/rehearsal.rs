@@ -13,8 +13,8 @@ use std::ops::{Bound, ControlFlow};
 use varve_types::{ApiError, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
 use super::{Path, check_path};
-use crate::backend::compressed::MAX_RATIO;
-use crate::backend::{Read, break_if, is_empty};
+use crate::backend::compressed::{MAX_RATIO, plain_sums};
+use crate::backend::{Read, Sums, break_if, is_empty};
 use crate::mvcc::LATEST;
 use crate::mvcc::budget::StepBudget;
 use crate::mvcc::entries::range_sums;
@@ -32,7 +32,12 @@ pub(super) fn check_ranges(
     path: &Path,
     room: usize,
 ) -> Result<()> {
-    if is_clearly_small(read, state, txn, path, room)? {
+    let by_sums = |range: KeyRange<'_>| {
+        let mut sums = range_sums(read, LATEST, range)?;
+        sums.bytes *= MAX_RATIO as u64;
+        Ok(sums)
+    };
+    if is_clearly_small(state, txn, path, room, by_sums)? {
         return Ok(());
     }
     let mut rehearsal = Rehearsal {
@@ -43,7 +48,7 @@ pub(super) fn check_ranges(
         puts: Vec::new(),
         deletions: Vec::new(),
     };
-    check_path(txn, &mut path.steps(), &mut |op| {
+    let rehearsed = check_path(txn, &mut path.steps(), &mut |op| {
         match op {
             RequestOp::Put(put) => rehearsal.puts.push(*put),
             RequestOp::DeleteRange(delete) => rehearsal.deletions.push(delete.range()),
@@ -51,18 +56,25 @@ pub(super) fn check_ranges(
             RequestOp::Range(_) | RequestOp::Txn(_) => {}
         }
         Ok(())
-    })
+    });
+    // A damaged value must not stop the member if its length alone decides.
+    let by_lengths = |range: KeyRange<'_>| Ok(plain_sums(read, LATEST, range.bounds())?);
+    let is_damage = matches!(&rehearsed, Err(MvccError::Backend(error)) if error.is_damage());
+    if is_damage && is_clearly_small(state, txn, path, room, by_lengths)? {
+        return Ok(());
+    }
+    rehearsed
 }
 
-/// Returns true only if the dry run would certainly pass. The result may differ between members,
-/// because it is based on stored bytes. This check visits no key, so most transactions cost a
-/// follower nothing more.
+/// Returns true only if the dry run would certainly pass. `most_in` bounds the keys and plain bytes of
+/// a range, and may differ between members. By the engine's sums, this check visits no key, so most
+/// transactions cost a follower nothing more.
 fn is_clearly_small(
-    read: &dyn Read,
     state: &MvccState,
     txn: &TxnRequest<'_>,
     path: &Path,
     room: usize,
+    most_in: impl Fn(KeyRange<'_>) -> Result<Sums>,
 ) -> Result<bool> {
     let mut has_ranges = false;
     let mut is_plain = true;
@@ -76,9 +88,8 @@ fn is_clearly_small(
                 put_bytes += size_of(put) as u64;
             }
             RequestOp::Range(request) if !is_free(request) => {
-                let sums = range_sums(read, LATEST, request.range())?;
-                let most =
-                    sums.bytes * MAX_RATIO as u64 + sums.entries * KeyValue::LEAST_SIZE as u64;
+                let sums = most_in(request.range())?;
+                let most = sums.bytes + sums.entries * KeyValue::LEAST_SIZE as u64;
                 has_ranges = true;
                 is_plain &= request.revision <= 0;
                 keys = keys.saturating_add(sums.entries + 1);

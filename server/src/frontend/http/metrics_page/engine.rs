@@ -83,6 +83,12 @@ pub(super) fn log(page: &mut Page, service: &Service) {
             "Bytes per group commit.";
         counter "varve_wal_saved_bytes_total" = service.node.metrics().log_saved_bytes,
             "WAL bytes saved by compression.";
+        counter "varve_wal_applied_deltas_total" = service.node.metrics().applied_deltas,
+            "Values that were applied from a delta in the WAL.";
+        counter "varve_wal_applied_frames_total" = service.node.metrics().applied_frames,
+            "Values that were applied from a zstd frame in the WAL.";
+        counter "varve_wal_outdated_transactions_total" = service.node.metrics().outdated_transactions,
+            "Transactions with compressed values whose compares failed.";
         gauge "varve_wal_segments" = stats.segments, "Number of WAL segments.";
         counter "etcd_disk_wal_write_bytes_total" = stats.end_lsn,
             "Total number of bytes written in WAL.";
