@@ -50,8 +50,8 @@ pub(crate) struct Corpus {
     pub(crate) name: String,
     history: History,
     /// The versions of all objects, object after object, each with its index among its object's
-    /// versions.
-    tape: Vec<(Vec<u8>, u32)>,
+    /// versions, and the index of the object.
+    tape: Vec<(Vec<u8>, u32, u64)>,
     /// The distance on `tape` between the starting positions of consecutive keys. It gives each
     /// copy of the tape about as many keys as there are objects.
     stride: u64,
@@ -128,8 +128,14 @@ impl Corpus {
     }
 
     fn of(name: &str, history: History) -> Result<Self, String> {
-        let numbered = |versions: &Vec<Vec<u8>>| Vec::from_iter(versions.iter().cloned().zip(0..));
-        let tape = Vec::from_iter(history.values().flat_map(numbered));
+        let mut tape = Vec::new();
+        for (object, versions) in (0..).zip(history.values()) {
+            tape.extend(
+                (0..)
+                    .zip(versions)
+                    .map(|(number, bytes)| (bytes.clone(), number, object)),
+            );
+        }
         if tape.is_empty() {
             return Err(format!("{name} has no put"));
         }
@@ -159,12 +165,14 @@ impl Corpus {
     pub(crate) fn version(&self, key: u32, write: u32) -> Version<'_> {
         let length = self.tape.len() as u64;
         let start = u64::from(key) * self.stride;
-        let (bytes, number) = &self.tape[((start + u64::from(write)) % length) as usize];
+        let (bytes, number, object) = &self.tape[((start + u64::from(write)) % length) as usize];
         // Each key passes through each object in turn. The next key that reaches an object must get
         // a different copy of it.
         let began = i64::from(write) - i64::from(*number);
         let round = began.div_euclid(self.stride as i64);
-        let [mask, factor, shift, ..] = hash(hash(start / length) ^ round as u64).to_le_bytes();
+        // Neighbours on the tape are similar, but a creation has no former value to resemble.
+        let copy = 2 * (start / length) + object % 2;
+        let [mask, factor, shift, ..] = hash(hash(copy) ^ round as u64).to_le_bytes();
         Version {
             bytes,
             mask,
@@ -175,7 +183,7 @@ impl Corpus {
 
     /// Returns the length of each version.
     pub(crate) fn lengths(&self) -> impl ExactSizeIterator<Item = usize> {
-        self.tape.iter().map(|(bytes, _)| bytes.len())
+        self.tape.iter().map(|(bytes, ..)| bytes.len())
     }
 
     pub(crate) fn mean_length(&self) -> f64 {
@@ -209,6 +217,12 @@ mod tests {
         assert!(values.iter().all(|it| it[..6] == values[0][..6]));
         assert!(values[0] != values[1] && corpus.version(0, 3).is(&values[0]));
         assert!(!corpus.version(0, 3).is(&values[1]) && !corpus.version(0, 3).is(&values[0][..6]));
+        for first in [1, 3, 6, 10, 15, 21] {
+            assert_ne!(
+                value(&corpus, 0, first)[..5],
+                value(&corpus, 0, first - 1)[..5]
+            );
+        }
         let all = (0..21).flat_map(|key| (0..12).map(move |write| (key, write)));
         let different: HashSet<_> = all.map(|(key, write)| value(&corpus, key, write)).collect();
         assert_eq!(different.len(), 21 * 12);
