@@ -170,12 +170,10 @@ fn a_blocked_audit_file_delays_no_request_and_dropped_lines_are_reported() {
     let text = String::from_utf8(text).unwrap();
     let lines = text.lines().map(|line| serde_json::from_str(line).unwrap());
     let lines: Vec<Value> = lines.collect();
-    let noted: u64 = lines
-        .iter()
-        .filter_map(|line| line["dropped"].as_u64())
-        .sum();
-    assert_eq!(noted, dropped);
-    assert_eq!(lines.len() as u64, 41 - dropped + 1);
+    // The thread may take a batch between two dropped lines, and then notes them in two parts.
+    let notes = Vec::from_iter(lines.iter().filter_map(|line| line["dropped"].as_u64()));
+    assert_eq!(notes.iter().sum::<u64>(), dropped);
+    assert_eq!((lines.len() - notes.len()) as u64, 41 - dropped);
 }
 
 #[test]
