@@ -28,7 +28,10 @@ use crate::lifecycle::{address_space, formation, founder, open_files, orphans, s
 use crate::members::FormerCluster;
 use crate::runtime::task::boxed;
 use crate::telemetry::logging::{Log, LogLevel, LogOptions, Output};
-use crate::tuning::{FAILED_STOP_TIMEOUT, MAX_BLOCKING_THREADS, SYSTEMD_READY_TIMEOUT};
+use crate::tuning::{
+    BLOCKING_THREAD_MEMORY_BYTES, FAILED_STOP_TIMEOUT, MAX_BLOCKING_THREADS, MIN_BLOCKING_THREADS,
+    SYSTEMD_READY_TIMEOUT,
+};
 
 /// Runs the command line of this process as `varve` does. Programs with an engine of their own call
 /// it after [`varve_engine::backend::register`].
@@ -174,9 +177,10 @@ fn switch_on_mutation(mut arguments: Vec<String>) -> Vec<String> {
 fn run(config: &Config) -> Result<Option<SignalKind>, NodeError> {
     let failed = |action| move |source| NodeError::Process { action, source };
     varve_engine::disk::sigbus::install().map_err(failed("cannot handle SIGBUS"))?;
+    let stand_ins = varve_engine::disk::memory_bytes() / BLOCKING_THREAD_MEMORY_BYTES;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.workers.into())
-        .max_blocking_threads(MAX_BLOCKING_THREADS)
+        .max_blocking_threads(stand_ins.clamp(MIN_BLOCKING_THREADS, MAX_BLOCKING_THREADS))
         .thread_name("varve-socket")
         .enable_all()
         .build()

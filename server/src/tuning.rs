@@ -354,9 +354,13 @@ pub(crate) const TOKEN_QUERY_INTERVAL_MIN: Duration = Duration::from_millis(250)
 /// Minimum interval between the periodic polls of the other members for recently used auth tokens.
 pub(crate) const TOKEN_SHARE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Maximum number of threads that stand in for network threads during a scan, and do short blocking
-/// work. Each keeps a heap of its own. Further work is queued.
-pub(crate) const MAX_BLOCKING_THREADS: usize = 12;
+/// Bounds for the number of threads that stand in for network threads during a scan, and do short
+/// blocking work. While all of them wait for the disk, a further scan stalls its network thread.
+pub(crate) const MIN_BLOCKING_THREADS: usize = 12;
+pub(crate) const MAX_BLOCKING_THREADS: usize = 64;
+
+/// Memory of the machine or container for each such thread, which can keep about 2 MiB of heap.
+pub(crate) const BLOCKING_THREAD_MEMORY_BYTES: usize = 32 << 20;
 
 /// Maximum number of threads that fetch values from the disk or transfer snapshots.
 pub(crate) const MAX_WAITING_THREADS: usize = 64;
@@ -413,6 +417,11 @@ pub(crate) const PEER_ARRIVAL_INTERVAL: Duration = Duration::from_millis(20);
 /// Compression on one peer connection may use at most one part in this many of the Raft thread's
 /// time, because that thread limits the write throughput.
 pub(crate) const LINK_PACKING_DIVISOR: u32 = 20;
+
+/// The divisor for frames of at least [`LINK_LONG_FRAME_BYTES`]. Most frames are that long only while
+/// writes queue up.
+pub(crate) const LINK_LONG_PACKING_DIVISOR: u32 = 60;
+pub(crate) const LINK_LONG_FRAME_BYTES: usize = 16 << 10;
 
 /// Burst allowance of compression on a peer connection: it may spend its CPU share of this period
 /// in advance.

@@ -207,32 +207,58 @@ pub(crate) fn from_end(value: &[u8], start: usize, head: usize) -> Vec<u8> {
 /// the last literal.
 type Step<'d> = (&'d [u8], Range<usize>);
 
-/// Calls `visit` for each step of `delta`. Returns `None` if `delta` is invalid or `visit` fails.
+/// Calls `visit` with each step of `delta` and the bytes after it. Returns `None` if `delta` is invalid
+/// or `visit` fails.
 #[inline(always)]
 fn for_each_step<'d>(
     mut delta: &'d [u8],
-    mut visit: impl FnMut(Step<'d>) -> Option<()>,
+    mut visit: impl FnMut(Step<'d>, &[u8]) -> Option<()>,
 ) -> Option<()> {
     let mut source = 0_usize;
     loop {
         let literal = take_literal(&mut delta)?;
         if delta.is_empty() {
-            return visit((literal, 0..0));
+            return visit((literal, 0..0), delta);
         }
         let range = take_copy(&mut delta, source.checked_add(literal.len())?)?;
         source = range.end;
-        visit((literal, range))?;
+        visit((literal, range), delta)?;
     }
 }
 
 /// Returns whether [`apply`] accepts `delta` for a base of `base_length` bytes.
 pub(crate) fn is_valid(delta: &[u8], base_length: usize, length: usize) -> bool {
     let mut left = length;
-    let walked = for_each_step(delta, |(literal, range)| {
+    let walked = for_each_step(delta, |(literal, range), _| {
         left = left.checked_sub(literal.len())?.checked_sub(range.len())?;
         (range.end <= base_length).then_some(())
     });
     walked.is_some() && left == 0
+}
+
+/// A [`Step`], with the offsets at which it ends in the value and in the delta.
+struct PlacedStep<'d> {
+    literal: &'d [u8],
+    range: Range<usize>,
+    end: usize,
+    encoded_end: usize,
+}
+
+fn placed_steps(delta: &[u8]) -> Option<Vec<PlacedStep<'_>>> {
+    let mut steps = Vec::with_capacity(delta.len() / WORD_BYTES);
+    let mut end = 0_usize;
+    for_each_step(delta, |(literal, range), rest| {
+        end = end.checked_add(literal.len())?.checked_add(range.len())?;
+        let encoded_end = delta.len() - rest.len();
+        steps.push(PlacedStep {
+            literal,
+            range,
+            end,
+            encoded_end,
+        });
+        Some(())
+    })?;
+    Some(steps)
 }
 
 /// Joins two deltas. `first` turns a base into a former value, and `second` turns that value, from
@@ -246,26 +272,25 @@ pub(crate) fn compose(
     header: &[u8],
     second: &[u8],
 ) -> Option<Vec<u8>> {
-    // Each step of `first`, with the offset in the former value at which it ends.
-    let mut steps = Vec::with_capacity(first.len() / WORD_BYTES);
-    let mut end = 0_usize;
-    for_each_step(first, |(literal, range)| {
-        end = end.checked_add(literal.len())?.checked_add(range.len())?;
-        steps.push((end, literal, range));
-        Some(())
-    })?;
+    let steps = placed_steps(first)?;
     let most = header.len() + first.len() + second.len();
     let mut out = Vec::with_capacity(most);
     let mut pending = Vec::with_capacity(most);
     pending.extend_from_slice(header);
     let mut source_done = 0;
-    for_each_step(second, |(literal, wanted)| {
+    for_each_step(second, |(literal, wanted), _| {
         pending.extend_from_slice(literal);
         let mut at = former_start.checked_add(wanted.start)?;
         let wanted_end = former_start.checked_add(wanted.end)?;
-        let mut later = steps[steps.partition_point(|step| step.0 <= at)..].iter();
+        let mut later = &steps[steps.partition_point(|step| step.end <= at)..];
         while at < wanted_end {
-            let (end, literal, range) = later.next()?;
+            let step = later.split_off_first()?;
+            let PlacedStep {
+                end,
+                literal,
+                range,
+                ..
+            } = step;
             let copy_start = end - range.len();
             if at < copy_start {
                 let rest = &literal[literal.len() - (copy_start - at)..];
@@ -285,6 +310,14 @@ pub(crate) fn compose(
                 pending.clear();
                 source_done = source + length;
                 at += length;
+                // A step refers only to the one before it, so whole steps keep their bytes.
+                let is_whole = |it: &&PlacedStep<'_>| it.end < wanted_end && !it.range.is_empty();
+                let count = later.iter().take_while(is_whole).count();
+                if let Some(last) = later.split_off(..count)?.last() {
+                    out.extend_from_slice(&first[step.encoded_end..last.encoded_end]);
+                    source_done = last.range.end;
+                    at = last.end;
+                }
             }
         }
         Some(())
@@ -333,7 +366,7 @@ fn take_copy(delta: &mut &[u8], unmoved: usize) -> Option<Range<usize>> {
 pub(crate) fn apply(base: &[u8], delta: &[u8], length: usize, out: &mut Vec<u8>) -> Option<()> {
     out.reserve(length);
     let mut left = length;
-    for_each_step(delta, |(literal, range)| {
+    for_each_step(delta, |(literal, range), _| {
         let copy = base.get(range)?;
         left = left.checked_sub(literal.len() + copy.len())?;
         out.extend_from_slice(literal);

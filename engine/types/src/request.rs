@@ -364,18 +364,19 @@ impl<'a> TxnRequest<'a> {
         }
         let compare = Field::decode_field(reader, "compare count")?;
         let mut branch = || -> Result<Vec<RequestOp<'a>>, DecodeError> {
-            let ops = reader.count(10, "operation count")?;
-            (0..ops)
-                .map(|_| {
-                    Ok(match reader.u8("operation")? {
-                        0 => RequestOp::Range(RangeRequest::decode(reader)?),
-                        1 => RequestOp::Put(PutRequest::decode(reader)?),
-                        2 => RequestOp::DeleteRange(DeleteRangeRequest::decode(reader)?),
-                        3 => RequestOp::Txn(Self::decode_at(reader, depth + 1)?),
-                        _ => return Err(reader.error("operation")),
-                    })
-                })
-                .collect()
+            let count = reader.count(10, "operation count")?;
+            // Most branches have one operation, and the count is not trusted.
+            let mut ops = Vec::with_capacity(count.min(1));
+            for _ in 0..count {
+                ops.push(match reader.u8("operation")? {
+                    0 => RequestOp::Range(RangeRequest::decode(reader)?),
+                    1 => RequestOp::Put(PutRequest::decode(reader)?),
+                    2 => RequestOp::DeleteRange(DeleteRangeRequest::decode(reader)?),
+                    3 => RequestOp::Txn(Self::decode_at(reader, depth + 1)?),
+                    _ => return Err(reader.error("operation")),
+                });
+            }
+            Ok(ops)
         };
         let success = branch()?;
         let failure = branch()?;

@@ -15,6 +15,18 @@ use crate::memory::Share;
 use crate::service::{Gate, Guarded, PIECE_BYTES, cold};
 use crate::telemetry::metrics::{Kind, add};
 
+/// Room for the fields that follow the last key of a reply.
+const CLOSING_BYTES: usize = 128;
+
+/// Reserves room for one more key of `bytes`. A long reply gets a whole chunk at once, because doubling
+/// its buffer would copy each value once more.
+fn make_room(out: &mut Vec<u8>, bytes: usize) {
+    if out.len() >= PIECE_BYTES / 16 {
+        out.reserve_exact(RangeReply::PIECE_CAPACITY.saturating_sub(out.len()));
+    }
+    out.reserve(bytes + CLOSING_BYTES);
+}
+
 /// The reply to a range request.
 pub struct RangeReply {
     pub(crate) service: Guarded,
@@ -89,6 +101,7 @@ impl RangeReply {
             let first = self.view.take();
             let position = &mut self.position;
             let end = service.range_piece(first.as_ref(), &request, position, |kv| {
+                make_room(out, kv.encoded_len());
                 write(kv, out);
                 out.len()
             })?;
@@ -97,6 +110,9 @@ impl RangeReply {
                 return Err(ApiError::TooManyRequests.into());
             }
             if let Some(end) = end {
+                if out.capacity() >= Self::PIECE_CAPACITY && out.len() < PIECE_BYTES / 4 {
+                    out.shrink_to(out.len() + CLOSING_BYTES);
+                }
                 return Ok(Some(RangeResponse {
                     header: Some(self.header.clone()),
                     kvs: Vec::new(),

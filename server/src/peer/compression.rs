@@ -10,7 +10,10 @@ use varve_engine::compression::{Packer, Unpacker};
 use varve_protocol::{Flags, HEADER_SIZE, OwnedFrame, begin_frame, finish_frame, opcode};
 
 use super::handshake::PeerError;
-use crate::tuning::{LINK_PACKING_BURST, LINK_PACKING_DIVISOR, LINK_PACKING_PAUSE};
+use crate::tuning::{
+    LINK_LONG_FRAME_BYTES, LINK_LONG_PACKING_DIVISOR, LINK_PACKING_BURST, LINK_PACKING_DIVISOR,
+    LINK_PACKING_PAUSE,
+};
 
 /// Minimum length in bytes of a frame body that is compressed. Heartbeats and acknowledgements are
 /// shorter.
@@ -53,9 +56,13 @@ impl FramePacker {
         self.out.push(frame[OPCODE_AT]);
         let is_packed = self.packer.pack(body, &mut self.out);
         if let Some(until) = &mut self.spent_until {
+            let divisor = match body.len() {
+                LINK_LONG_FRAME_BYTES.. => LINK_LONG_PACKING_DIVISOR,
+                _ => LINK_PACKING_DIVISOR,
+            };
             // Cap the time that one frame is charged, so that a pause of the whole process does not
             // disable compression for minutes.
-            let spent = (started.elapsed() * LINK_PACKING_DIVISOR).min(LINK_PACKING_BURST);
+            let spent = (started.elapsed() * divisor).min(LINK_PACKING_BURST);
             *until = started.max(*until) + spent;
             if *until > started + LINK_PACKING_BURST {
                 *until += LINK_PACKING_PAUSE;

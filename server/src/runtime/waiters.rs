@@ -1,7 +1,7 @@
 //! Threads that wait for the disk, or for a snapshot's receiver.
 //!
 //! They are apart from the runtime's own pool. `block_in_place` passes a worker's tasks around all
-//! threads of that pool, and each of them then keeps about 2 MiB of heap. So that pool is small.
+//! threads of that pool, and each of them then keeps about 2 MiB of heap. So that pool follows the memory.
 
 use std::sync::LazyLock;
 

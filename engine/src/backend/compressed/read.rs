@@ -178,6 +178,18 @@ impl<T: Deref<Target: Read>> Compressed<T> {
         matches!(self.glimpse(tree, stored, |_| ()), Glimpse::AsItIs)
     }
 
+    /// Returns the first bytes of a delta's value without a copy, if they are in one piece.
+    fn first_literal<'s>(&self, tree: TreeId, stored: &Peek<'s>) -> Option<Peek<'s>> {
+        let Cow::Borrowed(stored) = stored.bytes else {
+            return None;
+        };
+        let Delta { length, bytes, .. } =
+            form::delta_without_head(self.codec().encoded(tree, stored)?)?;
+        let bytes = Cow::Borrowed(delta::head(bytes)?);
+        let suffices = (self.codec().peeked_bytes()..=length).contains(&bytes.len());
+        suffices.then_some(Peek { bytes, length })
+    }
+
     /// Replaces `out` with the first bytes of the decoded value, without reading its base if
     /// possible. Returns the value's length, or `None` if `stored` is not encoded.
     fn uncover(
@@ -302,6 +314,9 @@ impl<T: Deref<Target: Read>> Read for Compressed<T> {
         let Some(stored) = self.inner.peek(tree, key)? else {
             return Ok(None);
         };
+        if let Some(peek) = self.first_literal(tree, &stored) {
+            return Ok(Some(peek));
+        }
         let mut bytes = Vec::new();
         let length = self.uncover(tree, key, &stored, &mut bytes)?;
         let bytes = Cow::Owned(bytes);

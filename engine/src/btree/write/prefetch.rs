@@ -42,10 +42,15 @@ pub(crate) fn leaves(pages: &BatchPages<'_>, root: &Root, keys: &[&[u8]]) {
             if !matches!(value, Some((leaf, Value::Separated(_))) if !pages.is_sealed(leaf)) {
                 view.prefetch(lane, PAGE_LINES);
             }
-            if let Some((_, Value::Separated(position))) = value
-                && pages.reads_values()
-            {
-                view.prefetch_value(Place::Segment(position));
+            match value {
+                Some((_, Value::Separated(position))) if pages.reads_values() => {
+                    view.prefetch_value(Place::Segment(position));
+                }
+                // A value with a header is mostly a delta, which its update reads.
+                Some((_, Value::Long(long))) if !long.before().is_empty() => {
+                    view.prefetch_value(long.place);
+                }
+                _ => {}
             }
         }
     }
