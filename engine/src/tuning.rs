@@ -195,6 +195,8 @@ pub(crate) const MAX_GROWTH_PAGES: u64 = 16_384;
 pub(crate) const VACUUM_MIN_SPARE_PAGES: u64 = scaled(1024, 32);
 /// Number of free pages that a vacuum leaves in the store's file for upcoming writes.
 pub(crate) const VACUUM_SLACK_PAGES: u64 = scaled(256, 8);
+/// A vacuum gathers scattered pages if their holes would keep over the used pages divided by this in the file.
+pub(crate) const VACUUM_GATHERING_DIVISOR: u64 = 64;
 /// Maximum number of passes in which a vacuum tries to empty the end of the file. Pages still in use after
 /// that are pinned by readers, or fit into no hole.
 pub(crate) const VACUUM_MAX_PASSES: u32 = 4;

@@ -7,7 +7,9 @@ use crate::btree::file::{Claim, FileCut, LENGTH_UNIT_PAGES, PageFile};
 use crate::btree::page::{Extent, PAGE_BYTES, PageNumber, SEGMENT_PAGES, extent_of};
 use crate::btree::value_log::Occasion;
 use crate::mutations::{Mutation, is_on};
-use crate::tuning::{MAX_UNLOGGED_PAGES, VACUUM_MIN_SPARE_PAGES, VACUUM_SLACK_PAGES};
+use crate::tuning::{
+    MAX_UNLOGGED_PAGES, VACUUM_GATHERING_DIVISOR, VACUUM_MIN_SPARE_PAGES, VACUUM_SLACK_PAGES,
+};
 
 impl Space {
     fn occasion(&self, extent: VacuumExtent) -> Occasion {
@@ -84,16 +86,21 @@ impl Space {
         self.free.count() + self.pending.held_by_readers() + self.pending.held_by_checkpoint()
     }
 
-    /// Returns the page at which a vacuum could truncate the file. The value segments after that
-    /// page need completely free 16-page groups before it.
-    pub(super) fn cut_for(&self, extent: VacuumExtent) -> PageNumber {
+    /// Returns the page at which a vacuum could truncate the file if any free page could take any other.
+    fn lowest_cut(&self, extent: VacuumExtent) -> u64 {
         let spare = match extent {
             VacuumExtent::All => self.unneeded_pages(),
             VacuumExtent::Spare { idle } => self.spare_pages(idle),
         };
         let reserve = self.reserved_groups() * SEGMENT_PAGES;
         let kept = VACUUM_SLACK_PAGES + reserve.max(self.kept_pages(Claim::Entries));
-        let lowest = self.end - spare.saturating_sub(kept);
+        self.end - spare.saturating_sub(kept)
+    }
+
+    /// Returns the page at which a vacuum could truncate the file. The value segments after that
+    /// page need completely free 16-page groups before it.
+    pub(super) fn cut_for(&self, extent: VacuumExtent) -> PageNumber {
+        let lowest = self.lowest_cut(extent);
         let is_empty = |group: &u64| {
             !extent_of(*group as usize)
                 .iter()
@@ -111,6 +118,28 @@ impl Space {
             }
         }
         PageNumber(lowest)
+    }
+
+    /// Returns the page before which the holes between tree pages could take all later ones. Returns
+    /// `None` unless those holes keep value segments from moving, and so the file from shrinking.
+    pub(super) fn cut_for_gathering(&self) -> Option<PageNumber> {
+        let used = self.end - self.unneeded_pages();
+        let least_gain = VACUUM_SLACK_PAGES / 2 + used / VACUUM_GATHERING_DIVISOR;
+        if self.cut_for(VacuumExtent::All).0 < self.lowest_cut(VacuumExtent::All) + least_gain {
+            return None;
+        }
+        let live_pages = |group| {
+            extent_of(group)
+                .iter()
+                .filter(|page| self.is_live(*page))
+                .count()
+        };
+        let mut groups = (0..(self.end / SEGMENT_PAGES) as usize)
+            .filter(|group| !self.segments.get(*group).exists() && live_pages(*group) > 0);
+        // The pass also copies the branches above each page that it moves.
+        let pages: usize = groups.clone().map(live_pages).sum();
+        let needed = (pages + pages / 4).div_ceil(SEGMENT_PAGES as usize);
+        Some(extent_of(groups.nth(needed)?).end())
     }
 
     /// Starts the value-log GC that precedes a vacuum, if one is due. Returns how much free space

@@ -46,6 +46,10 @@ enum Stage {
     },
     /// The next checkpoint frees the sparse leaves.
     Packed,
+    /// A pass gathers scattered pages, if they leave the value segments too little room.
+    Gathering(VacuumPass),
+    /// The next checkpoint frees the groups of those pages.
+    Gathered,
     /// A pass moves the pages that are after the vacuum's truncation point.
     Moving(VacuumPass),
     /// A pass has finished, and checkpoints free the old copies of its pages.
@@ -120,7 +124,8 @@ impl Vacuum {
                 space.vacuum.awaited_checkpoints = 1;
             }
             Stage::Collected(extent) => self.pack_or_move(space, extent),
-            Stage::Packed => self.begin_pass(space, space.cut_for(VacuumExtent::All)),
+            Stage::Packed => self.gather_or_move(space),
+            Stage::Gathered => self.begin_pass(space, space.cut_for(VacuumExtent::All)),
             Stage::Moved { cut } => self.finish_or_move_again(space, cut),
             _ => {}
         }
@@ -154,6 +159,16 @@ impl Vacuum {
             pass: VacuumPass::new(Goal::PackLeaves),
             saved_at_wait: 0,
         };
+    }
+
+    fn gather_or_move(&mut self, space: &mut Space) {
+        match space.cut_for_gathering() {
+            Some(cut) => {
+                tracing::debug!("vacuum: gathering pages before page {cut}");
+                self.stage = Stage::Gathering(VacuumPass::new(Goal::GatherPages(cut)));
+            }
+            None => self.begin_pass(space, space.cut_for(VacuumExtent::All)),
+        }
     }
 
     fn begin_pass(&mut self, space: &mut Space, cut: PageNumber) {
@@ -197,7 +212,9 @@ impl Vacuum {
         match &self.stage {
             _ if space.vacuum.awaited_checkpoints > 0 || space.has_moved_enough() => None,
             Stage::Collecting(_) => space.gc.as_ref().map(|gc| &gc.pass),
-            Stage::Packing { pass, .. } | Stage::Moving(pass) => Some(pass),
+            Stage::Packing { pass, .. } | Stage::Gathering(pass) | Stage::Moving(pass) => {
+                Some(pass)
+            }
             _ => None,
         }
     }
@@ -207,6 +224,13 @@ impl Vacuum {
         match pass.goal {
             Goal::EmptySegments(_) => space.end_gc_step(pass, end),
             Goal::PackLeaves => self.end_packing_step(space, pass, end),
+            Goal::GatherPages(_) if end == StepEnd::BudgetSpent => {
+                self.stage = Stage::Gathering(pass)
+            }
+            Goal::GatherPages(_) => {
+                self.stage = Stage::Gathered;
+                space.vacuum.awaited_checkpoints = 1;
+            }
             Goal::EmptyEnd(_) if end == StepEnd::BudgetSpent => self.stage = Stage::Moving(pass),
             Goal::EmptyEnd(cut) => {
                 tracing::debug!("vacuum: awaiting the checkpoints after the pass");

@@ -12,6 +12,9 @@ pub(crate) enum Goal {
     EmptySegments(Arc<[bool]>),
     /// Puts the entries of sparse leaves into fewer leaves.
     PackLeaves,
+    /// Moves the tree pages and short runs from this page on into the holes before it, so that their
+    /// groups can take value segments.
+    GatherPages(PageNumber),
     /// Moves all pages and values from this page on, the *cut*, to free pages before it.
     EmptyEnd(PageNumber),
 }
@@ -56,7 +59,7 @@ impl VacuumPass {
 
     pub(crate) fn cut(&self) -> Option<PageNumber> {
         match self.goal {
-            Goal::EmptyEnd(cut) => Some(cut),
+            Goal::GatherPages(cut) | Goal::EmptyEnd(cut) => Some(cut),
             _ => None,
         }
     }

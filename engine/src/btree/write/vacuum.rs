@@ -17,7 +17,8 @@ use super::batch_pages::BatchPages;
 use super::pack;
 use crate::backend::{MAX_TREES, Result};
 use crate::btree::page::{
-    MAX_DEPTH, PAGE_BYTES, PageNumber, PathStep, Place, Root, SEGMENT_BYTES, extent_of, joined,
+    MAX_DEPTH, PAGE_BYTES, PageNumber, PathStep, Place, Root, SEGMENT_BYTES, SEGMENT_PAGES,
+    extent_of, joined,
 };
 use crate::btree::value_log::{Goal, StepEnd, VacuumPass};
 use crate::tuning::VACUUM_STEP_BYTES;
@@ -311,6 +312,9 @@ fn must_move(goal: &Goal, place: Place) -> bool {
             extent_of(position.segment()).end() > *cut
         }
         (Goal::EmptyEnd(cut), Place::Run(_)) => place.pages().end() > *cut,
+        (Goal::GatherPages(cut), Place::Run(run)) => {
+            run.page >= *cut && run.pages() < SEGMENT_PAGES / 2
+        }
         _ => false,
     }
 }

@@ -248,3 +248,24 @@ fn random_changes_and_sweeps_lose_no_value() {
     }
     assert!(removed > 100, "{removed}");
 }
+
+#[test]
+fn a_vacuum_gathers_single_pages_to_make_room_for_the_values_at_the_end() {
+    let bench = Bench::new(Method::Plain);
+    let keys = || (0..2048_u16).map(u16::to_be_bytes);
+    change(&*bench.store, |batch| {
+        keys().for_each(|key| batch.put_apart(HISTORY, &key, &[1; 100]).unwrap());
+        keys().for_each(|key| batch.put(NEWEST, &key, &[2; 3000]).unwrap());
+    });
+    bench.store.checkpoint().unwrap();
+    change(&*bench.store, |batch| {
+        for key in keys().filter(|key| key[1] % 12 != 0) {
+            batch.delete(HISTORY, &key).unwrap();
+        }
+    });
+    bench.store.checkpoint().unwrap();
+    bench.vacuum();
+    bench.store.check().unwrap();
+    let stats = bench.store.stats();
+    assert!(stats.file_bytes < stats.used_bytes + (3 << 20), "{stats:?}");
+}
