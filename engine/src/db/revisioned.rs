@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use varve_types::{
-    ApiError, ClusterVersion, Command, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse,
-    KeyRange, KeyValue, KeyValueRef, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+    ApiError, Command, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, KeyRange,
+    KeyValue, KeyValueRef, RangeRequest, RangeResponse, Rule, TxnRequest, TxnResponse,
 };
 
 use super::backup;
@@ -206,7 +206,7 @@ impl Db {
         validate(command, &self.options.limits)?;
         // Rejects commands that need a newer cluster version, such as puts of long keys. An earlier
         // release may open the store, and would not find such a key.
-        if least_version(command) > ClusterVersion::SECOND {
+        if least_version(command).has(Rule::LongRequests) {
             return Err(ApiError::RequestTooLarge.into());
         }
         if matches!(command, Command::MemberAttributes(_)) {

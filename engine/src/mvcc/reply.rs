@@ -11,7 +11,7 @@
 
 use varve_types::{
     ApiError, ClusterVersion, Command, KeyRange, KeyValue, MAX_LONG_KEY_BYTES, MAX_REPLY_BYTES,
-    RequestOp, ResponseOp, TxnRequest, TxnResponse,
+    RequestOp, ResponseOp, Rule, TxnRequest, TxnResponse,
 };
 
 use super::LATEST;
@@ -117,7 +117,8 @@ impl<'a> PreviousValues<'a> {
     ) -> Result<usize> {
         let limit = state.limits.reply_bytes;
         let bytes = self.size(read, limit)?;
-        if bytes > limit && (version > ClusterVersion::SECOND || self.stored_size(read)? > limit) {
+        if bytes > limit && (version.has(Rule::PlainReplyLimit) || self.stored_size(read)? > limit)
+        {
             return Err(ApiError::PreviousValuesTooLarge.into());
         }
         Ok(bytes)

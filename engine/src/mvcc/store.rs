@@ -6,7 +6,7 @@ use std::time::Instant;
 use arc_swap::ArcSwap;
 use varve_types::{
     AlarmResponse, ApiError, ClusterVersion, Command, DeleteRangeResponse, KeyValue,
-    LeaseGrantResponse, PutResponse, TxnResponse,
+    LeaseGrantResponse, PutResponse, Rule, TxnResponse,
 };
 
 use super::check::MvccReport;
@@ -412,7 +412,7 @@ impl WriteTxn<'_> {
 
     /// Applies further commands by the rules of `version` instead of the newest ones.
     pub fn follow(&mut self, version: ClusterVersion) {
-        self.writer.as_etcd = version > ClusterVersion::SECOND;
+        self.writer.as_etcd = version.has(Rule::TxnRangesAsInEtcd);
         self.writer.version = version;
     }
 

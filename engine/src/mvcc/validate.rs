@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use varve_types::{
     ApiError, ClusterVersion, Command, Compare, DeleteRangeRequest, MAX_LEASE_TTL,
-    MAX_LONG_KEY_BYTES, PutRequest, RangeRequest, RequestOp, TxnRequest, in_order_key,
+    MAX_LONG_KEY_BYTES, PutRequest, RangeRequest, RequestOp, Rule, TxnRequest, in_order_key,
 };
 
 use super::options::Limits;
@@ -35,7 +35,7 @@ pub fn validate(command: &Command<'_>, limits: &Limits) -> Result<()> {
 /// propose the command below that version.
 pub fn least_version(command: &Command<'_>) -> ClusterVersion {
     if has_long_key(command) {
-        return ClusterVersion::THIRD;
+        return Rule::LongRequests.since();
     }
     let Command::Txn(txn) = command else {
         return ClusterVersion::FIRST;
@@ -64,7 +64,7 @@ pub fn least_version(command: &Command<'_>) -> ClusterVersion {
         cleared.is_some() && cleared <= puts
     };
     if is_new(&txn.success) || is_new(&txn.failure) {
-        return ClusterVersion::SECOND;
+        return Rule::PutAfterOpenDeletion.since();
     }
     ClusterVersion::FIRST
 }
@@ -88,7 +88,7 @@ fn has_long_key(command: &Command<'_>) -> bool {
 /// Does the checks of [`validate`] that do not depend on a member's settings.
 pub(super) fn check_shape(command: &Command<'_>, version: ClusterVersion) -> Result<()> {
     match command {
-        _ if version < ClusterVersion::THIRD && has_long_key(command) => {
+        _ if !version.has(Rule::LongRequests) && has_long_key(command) => {
             Err(ApiError::RequestTooLarge)
         }
         Command::Put(put) => check_put(put),

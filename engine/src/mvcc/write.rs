@@ -6,7 +6,7 @@
 //! entry refers to that stored value, and a long value is not even read. A put reads DEAD only if
 //! the key is not live.
 
-use varve_types::{Action, ApiError, ClusterVersion, KeyValue, NodePut, PutRequest};
+use varve_types::{Action, ApiError, ClusterVersion, KeyValue, NodePut, PutRequest, Rule};
 
 use super::deletion::{DeletionLimits, MaskedBatch, PackedPeeks, Recount, Survey};
 use super::entries::{complete_if_intact, decode, has_metadata, whole_unless};
@@ -270,7 +270,7 @@ impl BatchWriter<'_> {
     /// replies depend on the lengths of records.
     fn may_become_delta(&self, value: &[u8]) -> bool {
         self.stores_deltas
-            && self.version > ClusterVersion::SECOND
+            && self.version.has(Rule::PlainReplyLimit)
             && value.len() >= MIN_DELTA_BYTES
             && !looks_random(value)
     }

@@ -24,6 +24,7 @@ mod lease;
 mod node;
 mod request;
 mod response;
+mod rule;
 mod text;
 mod view;
 
@@ -48,6 +49,7 @@ pub use response::{
     DeleteRangeResponse, Event, EventKind, KeyValue, PutResponse, RangeResponse, ResponseHeader,
     ResponseOp, TxnResponse,
 };
+pub use rule::Rule;
 #[doc(hidden)]
 pub use text::counted;
 pub use view::{EventRef, KeyValueRef};

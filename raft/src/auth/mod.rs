@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use varve_engine::mvcc::MvccError;
 use varve_types::{
-    ApiError, AuthChange, Caller, Check, ClusterVersion, KeyRange, Need, Permission,
+    ApiError, AuthChange, Caller, Check, ClusterVersion, KeyRange, Need, Permission, Rule,
 };
 
 use self::key_set::KeySet;
@@ -252,7 +252,7 @@ impl Auth {
     ) -> Result<(), ApiError> {
         let was_enabled = self.is_enabled;
         self.change(change)?;
-        if version >= ClusterVersion::FIFTH && was_enabled && !self.is_enabled {
+        if version.has(Rule::RevocableTokens) && was_enabled && !self.is_enabled {
             self.end_tokens();
         }
         Ok(())

@@ -17,10 +17,10 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::Message;
 use varve_engine::mutations::{Mutation, is_on};
+use varve_types::Rule;
 
 use super::raft_node::RaftNode;
 use super::replica::Replica;
-use super::rule::Rule;
 use crate::log::entry;
 use crate::tuning::{BACKLOG_DIVISOR, MAX_OWN_BATCH_ENTRIES, MAX_OWN_BATCHES};
 

@@ -58,7 +58,6 @@ pub(crate) mod ready;
 pub(crate) mod reconfiguration;
 pub(crate) mod removal;
 pub(crate) mod replica;
-pub(crate) mod rule;
 mod snapshot_install;
 pub(crate) mod state_comparison;
 pub(crate) mod stopwatch;

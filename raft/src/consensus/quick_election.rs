@@ -20,10 +20,10 @@ use std::cmp::Reverse;
 use raft::eraftpb::Message;
 use raft::{INVALID_ID, StateRole};
 use varve_engine::mutations::{Mutation, is_on};
+use varve_types::Rule;
 
 use super::elections;
 use super::raft_node::RaftNode;
-use super::rule::Rule;
 use crate::tuning::{FIRST_ELECTION_HEARTBEATS, QUICK_ELECTION_TENTHS};
 
 /// This member's state in the latest election that skipped the election timeout.

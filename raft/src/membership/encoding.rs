@@ -1,7 +1,7 @@
 //! The bytes of a [`Membership`], in the store and in log markers.
 
 use varve_types::fields::Field;
-use varve_types::{Alarm, ClusterVersion, DecodeError, Quota, Reader, put_count};
+use varve_types::{Alarm, ClusterVersion, DecodeError, Quota, Reader, Rule, put_count};
 
 use crate::membership::{Member, Membership};
 
@@ -34,7 +34,7 @@ impl Membership {
             member.client_urls.encode_field(out);
         }
         self.removed.encode_field(out);
-        let has_rule = self.version >= ClusterVersion::SECOND;
+        let has_rule = self.version.has(Rule::EarlyCompaction);
         let quota = self.quota.or(has_rule.then_some(NO_QUOTA));
         if !self.alarms.is_empty() || quota.is_some() {
             put_count(out, self.alarms.len());
@@ -46,7 +46,11 @@ impl Membership {
             quota.encode(out);
             out.push(u8::from(self.is_full));
             out.extend(has_rule.then_some(u8::from(self.gives_way)));
-            out.extend((self.version > ClusterVersion::SECOND).then_some(self.version.0));
+            out.extend(
+                self.version
+                    .has(Rule::AnnouncedVersions)
+                    .then_some(self.version.0),
+            );
         }
     }
 

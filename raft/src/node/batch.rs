@@ -11,7 +11,7 @@ use varve_engine::mvcc::{CommandResponse, CompressedValues, MvccError, Reply, Wr
 use varve_engine::wal::WalReader;
 use varve_types::{
     AlarmAction, AlarmKind, AlarmRequest, AlarmResponse, ApiError, AuthChange, Caller, Check,
-    ClusterVersion, Command, Commands, MemberAttributes, Quota, opcode,
+    Command, Commands, MemberAttributes, Quota, Rule, opcode,
 };
 
 use crate::auth::Auth;
@@ -240,7 +240,7 @@ impl<'a> ApplyBatch<'a> {
         body: &'c [u8],
     ) -> (Result<Command<'c>, ApiError>, CompressedValues<'c>) {
         if opcode == opcode::COMPRESSED_TXN
-            && self.members().cluster_version() >= ClusterVersion::SEVENTH
+            && self.members().cluster_version().has(Rule::CompressedTxns)
             && let Some((txn, values)) = CompressedValues::split(body)
         {
             self.decompressed_bytes += Command::saved_bytes(opcode, body);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use varve_engine::backend::{Backend, Damage, ScrubStats};
 use varve_engine::mvcc::View;
 use varve_engine::wal::WalStats;
-use varve_types::{ApiError, ClusterVersion, TxnRequest};
+use varve_types::{ApiError, Rule, TxnRequest};
 
 use crate::auth::Auth;
 use crate::consensus::io::{ApplyJob, TurnInput};
@@ -57,7 +57,7 @@ impl NodeHandle {
     /// must be able to spare a voter.
     pub fn compress(&self, txn: &TxnRequest<'_>, plain_bytes: usize) -> Option<Vec<u8>> {
         let version = || self.shared.membership.load().cluster_version();
-        if !self.do_others_serve() || version() < ClusterVersion::SEVENTH {
+        if !self.do_others_serve() || !version().has(Rule::CompressedTxns) {
             return None;
         }
         self.view().compress(txn, plain_bytes)

@@ -9,7 +9,7 @@
 //! A reset is often followed by a change of the leader, after which the member resends its lost
 //! writes. `callers` checks that it resends no abandoned ones.
 
-use varve_types::{Command, DeleteRangeRequest};
+use varve_types::{Command, DeleteRangeRequest, Rule};
 
 use super::event::{Event, Repair};
 use super::inbox::Inbox;
@@ -17,7 +17,6 @@ use super::network::Link;
 use super::schedule::{Micros, SECOND};
 use super::world::World;
 use crate::consensus::io::TurnInput;
-use crate::consensus::rule::Rule;
 use crate::responder::{Proposal, Responder};
 
 /// The client connection id of the writes that test faulty network links.

@@ -8,11 +8,12 @@
 //! | the link between the leader and a follower is cut | that follower's clients go on (`progress`) |
 //! | a member reaches nobody | it refuses requests within two election timeouts |
 
+use varve_types::Rule;
+
 use super::event::{Event, Repair};
 use super::schedule::{Micros, SECOND};
 use super::world::World;
 use crate::consensus::io::TurnInput;
-use crate::consensus::rule::Rule;
 
 /// The time of a sync on a slow disk.
 const SLOW_SYNC_US: Micros = 150_000;

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use varve_client::Backoff;
 use varve_protocol::WireError;
 use varve_raft::{Auth, Member, Membership};
-use varve_types::{ApiError, ClusterVersion, Command, Quota, opcode};
+use varve_types::{ApiError, ClusterVersion, Command, Quota, Rule, opcode};
 
 use crate::login::{LoginError, random_bytes};
 use crate::members::{Features, Wishes, peer_client};
@@ -164,7 +164,7 @@ async fn raise_version(
 /// and all members support the change.
 async fn replace_weak_key(service: &Service) -> Result<(), Obstacle> {
     let node = &service.node;
-    if !node.auth().has_weak_key() || node.members().cluster_version() < ClusterVersion::FIFTH {
+    if !node.auth().has_weak_key() || !node.members().cluster_version().has(Rule::RevocableTokens) {
         return Ok(());
     }
     let key = random_bytes(Auth::KEY_BYTES)?;
@@ -181,7 +181,7 @@ async fn set_quota(service: &Arc<Service>, answers: &Answers) -> Option<Obstacle
         .iter()
         .map(|(_, answer)| answer.and_then(|it| it.wishes));
     let (bytes, is_early) = common_quota(own, others, &members);
-    let gives_way = is_early && bytes > 0 && members.cluster_version() >= ClusterVersion::SECOND;
+    let gives_way = is_early && bytes > 0 && members.cluster_version().has(Rule::EarlyCompaction);
     let mut quota = Quota {
         member_id: service.identity.member_id,
         bytes: bytes.min(Quota::GIVES_WAY - 1),

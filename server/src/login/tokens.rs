@@ -20,7 +20,7 @@ use ring::hmac;
 use varve_client::boot_clock;
 use varve_protocol::WireError;
 use varve_raft::{Auth, wall_clock};
-use varve_types::{ApiError, Caller, ClusterVersion};
+use varve_types::{ApiError, Caller, ClusterVersion, Rule};
 
 use super::error::KeyError;
 use super::jwt::Jwt;
@@ -100,7 +100,7 @@ impl Tokens {
             self.uses.note_issue(token.as_bytes(), boot_clock());
             return Ok((session, token));
         }
-        let revision = if scope.version >= ClusterVersion::FIFTH {
+        let revision = if scope.version.has(Rule::RevocableTokens) {
             Caller::BY_TOKEN | auth.revision()
         } else {
             user.since
@@ -179,7 +179,7 @@ impl Tokens {
         if end <= (self.clock)() && !self.uses.has(token.as_bytes(), boot_clock()) {
             return Err(TokenRefusal::Ended(name));
         }
-        Ok((name, revision, scope.version >= ClusterVersion::FIFTH))
+        Ok((name, revision, scope.version.has(Rule::RevocableTokens)))
     }
 
     /// Extends the lifetime of a valid token, unless its kind has a fixed expiry.

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 use varve_protocol::Empty;
 use varve_protocol::peer::{self, PeerFrame};
-use varve_types::ClusterVersion;
+use varve_types::{ClusterVersion, Rule};
 
 use super::handshake::{FrameReader, PeerError};
 use crate::telemetry::metrics::Peer;
@@ -49,7 +49,7 @@ pub(super) struct Pings {
 /// Returns the ping timeout for a member that supports cluster versions up to `follows`. An
 /// operator who has raised the election timeout expects slower answers.
 pub(super) fn answer_timeout(follows: ClusterVersion, election_timeout: Duration) -> Duration {
-    let least = if follows >= ClusterVersion::FIFTH {
+    let least = if follows.has(Rule::PromptPingAnswers) {
         PEER_ANSWER_TIMEOUT
     } else {
         OLD_PEER_ANSWER_TIMEOUT

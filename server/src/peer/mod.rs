@@ -38,7 +38,7 @@ use tokio::sync::watch;
 use varve_client::tls::Stream;
 use varve_protocol::peer::Refusal;
 use varve_raft::{Membership, NodeHandle, SnapshotStream, Transport};
-use varve_types::ClusterVersion;
+use varve_types::{ClusterVersion, Rule};
 
 use crate::members::{Presence, check_follows};
 use crate::net::tls::Dialer;
@@ -123,7 +123,11 @@ impl TransportState {
     /// Returns the bytes to send for `frame`, compressed with the connection's `packer` if
     /// compression is allowed.
     fn packed<'f>(&self, packer: &'f mut FramePacker, frame: &'f [u8]) -> &'f [u8] {
-        let is_due = |node: &NodeHandle| node.members().cluster_version() >= ClusterVersion::SIXTH;
+        let is_due = |node: &NodeHandle| {
+            node.members()
+                .cluster_version()
+                .has(Rule::CompressedStreams)
+        };
         if !self.may_compress || !self.node.get().is_some_and(is_due) {
             return frame;
         }

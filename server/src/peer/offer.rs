@@ -12,7 +12,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use varve_client::tls::Stream;
 use varve_protocol::peer::{self, Channel, PeerHello};
-use varve_types::ClusterVersion;
+use varve_types::Rule;
 
 use super::handshake::{PeerError, dial, own_hello, read_hello, write};
 use super::{PeerPort, TransportState};
@@ -76,9 +76,9 @@ async fn offer_at(
         .node
         .get()
         .map(|node| node.members().cluster_version());
-    if version <= Some(ClusterVersion::SECOND) {
+    if !version.is_some_and(|it| it.has(Rule::AnnouncedVersions)) {
         let answer = peer_client::features(&shared.dialer, &[url.to_owned()]).await;
-        if answer.map_or(ClusterVersion::FIRST, |it| it.follows()) <= ClusterVersion::SECOND {
+        if !answer.is_some_and(|it| it.follows().has(Rule::AnnouncedVersions)) {
             return Err(PeerError::Other("its release knows no offers".to_owned()));
         }
     }

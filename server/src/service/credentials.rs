@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use varve_etcd_api::json::from_base64;
 use varve_protocol::{AuthenticateRequest, Request, WireError};
 use varve_raft::Auth;
-use varve_types::{ApiError, Caller, ClusterVersion};
+use varve_types::{ApiError, Caller, Rule};
 
 use super::peer::Peer;
 use super::{Gate, Guarded, Service};
@@ -199,7 +199,11 @@ impl Service {
     /// Returns whether the leader is about to replace a weak token signing key, as after an import.
     fn is_new_key_due(&self) -> bool {
         self.node.auth().has_weak_key()
-            && self.node.members().cluster_version() >= ClusterVersion::FIFTH
+            && self
+                .node
+                .members()
+                .cluster_version()
+                .has(Rule::RevocableTokens)
     }
 
     /// Returns the user if this member has verified the password before, and knows of no password

@@ -13,7 +13,7 @@ use std::time::Duration;
 use varve_engine::mvcc::View;
 use varve_protocol::WireError;
 use varve_raft::{Auth, Proposal, Replies, Responder};
-use varve_types::{ApiError, Caller, Check, ClusterVersion, Command, push_command};
+use varve_types::{ApiError, Caller, Check, Command, Rule, push_command};
 
 use super::{Peer, Service, ask, encoded, random_id};
 use crate::login::caller_without_password;
@@ -219,7 +219,11 @@ fn command_of(caller: Caller) -> Vec<u8> {
 
 /// Returns whether all members understand [`Caller::BY_TOKEN`].
 fn knows_tokens(service: &Service) -> bool {
-    service.node.members().cluster_version() >= ClusterVersion::FIFTH
+    service
+        .node
+        .members()
+        .cluster_version()
+        .has(Rule::RevocableTokens)
 }
 
 /// Returns a token session in the form that earlier releases understand, if the cluster may include

@@ -5,9 +5,7 @@ use varve_protocol::{
     NamesResponse, Request, RoleResponse, WireError,
 };
 use varve_raft::{Auth, ROOT};
-use varve_types::{
-    ApiError, AuthChange, Caller, ClusterVersion, Command, MAX_LONG_KEY_BYTES, opcode,
-};
+use varve_types::{ApiError, AuthChange, Caller, Command, MAX_LONG_KEY_BYTES, Rule, opcode};
 
 use super::{Answer, Credentials, Guarded, Service};
 use crate::config::MAX_USER_BYTES;
@@ -69,14 +67,19 @@ impl Guarded {
         let ends_tokens =
             matches!(&change, AuthChange::ChangePassword { name, .. } if name == ROOT);
         let change = Command::Auth(change);
-        let written =
-            if ends_tokens && self.node.members().cluster_version() >= ClusterVersion::FIFTH {
-                let key = new_token_key()?;
-                self.write_before(&change, Some((opcode::TOKEN_KEY, &key)))
-                    .await?
-            } else {
-                self.write(&change).await?
-            };
+        let written = if ends_tokens
+            && self
+                .node
+                .members()
+                .cluster_version()
+                .has(Rule::RevocableTokens)
+        {
+            let key = new_token_key()?;
+            self.write_before(&change, Some((opcode::TOKEN_KEY, &key)))
+                .await?
+        } else {
+            self.write(&change).await?
+        };
         Ok((written.header, Empty))
     }
 

@@ -23,7 +23,7 @@ use varve_protocol::{ErrorCode, WireError};
 use varve_raft::{Replies, Responder, Stages, least_version_for};
 use varve_types::{
     ApiError, ClusterVersion, Command, MAX_KEY_BYTES, MAX_LONG_KEY_BYTES, MAX_REPLY_BYTES,
-    MAX_STORED_KEY_BYTES, PutRequest, ResponseHeader, TxnRequest, opcode, push_command,
+    MAX_STORED_KEY_BYTES, PutRequest, ResponseHeader, Rule, TxnRequest, opcode, push_command,
 };
 
 use super::commands::encoded;
@@ -394,7 +394,12 @@ impl Service {
         let most = reply_bytes(command, usual);
         let limit = self.memory.reply_bytes;
         // Below cluster version 4, members apply a transaction even if its reply is too large.
-        let is_checked_later = || self.node.members().cluster_version() >= ClusterVersion::FOURTH;
+        let is_checked_later = || {
+            self.node
+                .members()
+                .cluster_version()
+                .has(Rule::RehearsedTxns)
+        };
         let may_fit = most <= limit && (most < MAX_REPLY_BYTES || is_checked_later());
         if most == 0 || may_fit && usual == self.limits.request_bytes {
             return Ok(most);
@@ -453,7 +458,7 @@ impl Guarded {
         }
         let members = self.node.members();
         let version = members.cluster_version();
-        if version >= ClusterVersion::THIRD {
+        if version.has(Rule::LongRequests) {
             return Ok(None);
         }
         // A command is preceded by its length and opcode.

@@ -14,7 +14,7 @@ use varve_migrate::new_member::NewMember;
 use varve_migrate::paced::Paced;
 use varve_protocol::{HelloResponse, SnapshotBase};
 use varve_raft::{Loaded, RaftError, Restored, load_increment_until, load_snapshot, restore_with};
-use varve_types::ClusterVersion;
+use varve_types::{ClusterVersion, Rule};
 
 use crate::failure::{CtlError, CtlResult, failed};
 
@@ -64,7 +64,7 @@ pub(crate) fn open_snapshot(path: &Path) -> CtlResult<SnapshotFileReader<io::Buf
 /// Returns whether the snapshots of a member may be compressed. While the cluster can be downgraded
 /// to an earlier release, that release must be able to restore them.
 pub(crate) fn may_compress(hello: &HelloResponse) -> bool {
-    ClusterVersion::of_tag(&hello.cluster_version) >= Some(ClusterVersion::SIXTH)
+    ClusterVersion::of_tag(&hello.cluster_version).is_some_and(|it| it.has(Rule::CompressedStreams))
 }
 
 /// Writes the chunk `first` and the rest of a node's snapshot to a file.

@@ -1,7 +1,7 @@
 //! Executes a transaction that may write.
 
 use varve_types::{
-    ApiError, ClusterVersion, KeyValue, PutRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+    ApiError, KeyValue, PutRequest, RequestOp, ResponseOp, Rule, TxnRequest, TxnResponse,
 };
 
 use super::rehearsal::check_ranges;
@@ -71,7 +71,7 @@ pub(crate) fn apply(
     let previous = path.previous_values(txn)?;
     let reserved = previous.check(&*writer.batch, &writer.state, writer.version)?;
     budget.range_bytes = budget.range_bytes.saturating_sub(reserved);
-    if writer.as_etcd && writer.version >= ClusterVersion::FOURTH {
+    if writer.as_etcd && writer.version.has(Rule::RehearsedTxns) {
         let room = writer.state.limits.reply_bytes.saturating_sub(reserved);
         check_ranges(&*writer.batch, &writer.state, txn, &path, room)?;
         budget.range_reads = StepBudget::unbounded();

@@ -23,11 +23,10 @@ use std::collections::BTreeMap;
 
 use raft::{INVALID_ID, ProgressState};
 use varve_engine::mutations::{Mutation, is_on};
-use varve_types::DecodeError;
+use varve_types::{DecodeError, Rule};
 
 use super::health::Health;
 use super::raft_node::RaftNode;
-use super::rule::Rule;
 use crate::membership::Member;
 use crate::tuning::{
     CUT_LINK_PACE, DAMAGE_PACE, FLAPPING_PACE, HandOverPace, LEADERLESS_ELECTION_TENTHS,

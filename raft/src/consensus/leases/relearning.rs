@@ -9,10 +9,11 @@
 
 use std::collections::HashMap;
 
+use varve_types::Rule;
+
 use super::message::{LeaseMessage, LeaseTime};
 use super::{Lessor, Purpose};
 use crate::consensus::raft_node::RaftNode;
-use crate::consensus::rule::Rule;
 use crate::tuning::MAX_LEASES_PER_INQUIRY;
 
 /// The state of a follower that asks the leader for lease deadlines.

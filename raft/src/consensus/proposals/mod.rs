@@ -26,7 +26,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use varve_engine::mutations::{Mutation, is_on};
 use varve_engine::wal::{FIRST_MAX_PAYLOAD_BYTES, MAX_PAYLOAD_BYTES};
-use varve_types::{ApiError, ClusterVersion, Commands};
+use varve_types::{ApiError, ClusterVersion, Commands, Rule};
 
 use crate::log::entry::{self, EntryHeader};
 use crate::responder::{Proposal, Replies, Responder};
@@ -40,7 +40,7 @@ pub const MAX_PROPOSAL_BYTES: usize = MAX_PAYLOAD_BYTES - 4096;
 /// Returns the lowest cluster version at which all members can log a proposal of length `bytes`.
 pub fn least_version_for(bytes: usize) -> ClusterVersion {
     if bytes > FIRST_MAX_PAYLOAD_BYTES - 4096 {
-        return ClusterVersion::THIRD;
+        return Rule::LongRequests.since();
     }
     ClusterVersion::FIRST
 }

@@ -16,9 +16,9 @@ use bytes::Bytes;
 use raft::RawNode;
 use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
 use varve_engine::mutations::{Mutation, is_on};
+use varve_types::Rule;
 
 use super::flow_control::Flow;
-use super::rule::Rule;
 use super::{elections, raft_logger};
 use crate::error::RaftError;
 use crate::log::RaftLog;
@@ -213,7 +213,7 @@ impl RaftNode {
 
     /// Returns whether the cluster version enables `rule`.
     pub(crate) fn follows(&self, rule: Rule) -> bool {
-        self.membership.cluster_version() >= rule.since()
+        self.membership.cluster_version().has(rule)
     }
 
     /// Returns the ids of the voters other than this member.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use varve_engine::mvcc::{SnapshotFact, SnapshotInfo};
 use varve_raft::{cluster_version_in, is_auth_record, wall_clock};
-use varve_types::ClusterVersion;
+use varve_types::Rule;
 
 use super::chain::Chain;
 use super::directory::{Backup, History, shell_word};
@@ -188,7 +188,7 @@ impl Facts {
             }
             SnapshotFact::Record { name, value } => {
                 let version = cluster_version_in(name, value);
-                self.has_leaders_times |= version >= Some(ClusterVersion::FOURTH);
+                self.has_leaders_times |= version.is_some_and(|it| it.has(Rule::DatedEntries));
             }
             _ => {}
         }
