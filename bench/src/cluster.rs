@@ -378,9 +378,19 @@ impl Cluster {
         disk.set_sync_time(time);
     }
 
+    /// Gives a node's disk the sync latency of the flags again.
+    pub(crate) fn reset_sync_time(&self, index: usize) {
+        self.set_sync_time(index, self.args.profile.conditions().profile.sync_time);
+    }
+
     /// Pauses a node with SIGSTOP.
     pub(crate) fn pause(&self, index: usize) {
         self.nodes[index].signal(Signal::STOP);
+    }
+
+    /// Continues a node after [`Cluster::pause`].
+    pub(crate) fn resume(&self, index: usize) {
+        self.nodes[index].signal(Signal::CONT);
     }
 
     /// Kills a node without waiting for its exit.

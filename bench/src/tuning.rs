@@ -268,6 +268,17 @@ pub(crate) const PATRONI_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// link. At this rate, they slightly exceed the link's bandwidth.
 pub(crate) const BALLAST_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The pace and the deadline of the patient clients of `outages`.
+pub(crate) const PATIENT_CALL_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const PATIENT_CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The bounds for the length of a fault of `outages --draw`, in tenths of a second.
+pub(crate) const DRAWN_FAULT_TENTHS: [f64; 2] = [3.0, 100.0];
+/// The time between two repeats of a fault.
+pub(crate) const FAULT_REPEAT_PAUSE: Duration = Duration::from_millis(500);
+/// How often a paused disk learns how long its next sync must take.
+pub(crate) const DISK_PAUSE_STEP: Duration = Duration::from_millis(10);
+
 /// How long `outages` waits before the next fault, once the cluster and its watches have recovered.
 pub(crate) const CALM_TIME: Duration = Duration::from_secs(3);
 

@@ -113,7 +113,8 @@ pub enum Mutation {
     CrawlingLeaderLeads,
     /// No lease expires while long messages keep arriving at the leader.
     LeasesHeldForEver,
-    /// A leader stays leader although it repeatedly loses its quorum.
+    /// Has no effect.
+    #[deprecated(note = "a leader whose links flap does not hand over")]
     FlappingLeaderLeads,
     /// If a vacuum is requested during a step of another vacuum, the new vacuum takes over that
     /// step's result, and truncates the file at page 0.
@@ -126,7 +127,7 @@ impl Mutation {
     /// The deliberately injected bugs that the simulation must detect, each with its command-line name. Other
     /// injected bugs are left to the B+tree's model and crash tests, to `tests/mvcc/agreement.rs`
     /// (`BudgetHalved`), and to `tests/mvcc/hardships.rs` (large kernel pages, corruption, full disks).
-    pub const ALL: [(&'static str, Self); 39] = [
+    pub const ALL: [(&'static str, Self); 38] = [
         ("ack-before-sync", Self::AckBeforeSync),
         ("vote-not-persisted", Self::VoteNotPersisted),
         ("term-forgotten", Self::TermForgotten),
@@ -165,7 +166,6 @@ impl Mutation {
         ("leases-age-without-quorum", Self::LeasesAgeWithoutQuorum),
         ("crawling-leader-leads", Self::CrawlingLeaderLeads),
         ("leases-held-for-ever", Self::LeasesHeldForEver),
-        ("flapping-leader-leads", Self::FlappingLeaderLeads),
     ];
 
     /// The deliberately injected bugs that show only after a power loss on real files, each with its name.

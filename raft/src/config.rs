@@ -162,7 +162,7 @@ impl Config {
             scrub_interval: Duration::from_secs(24 * 60 * 60),
             wal_segment_bytes: 64 << 20,
             log_cache_bytes: 64 << 20,
-            max_pending_bytes: 64 << 20,
+            max_pending_bytes: 256 << 20,
             strict_reconfig_check: true,
             force_new_cluster: None,
             check_restored: None,

@@ -33,6 +33,10 @@ pub(crate) const BASE_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// even under heavy load.
 pub(crate) const MIN_DISK_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long the other voters must report working disks before a member with a stuck disk counts as
+/// stalled, in tenths of an election timeout. Disks that pause together do not resume in the same instant.
+pub(crate) const STALL_ELECTION_TENTHS: u64 = 5;
+
 /// How often a node that stops checks whether its requests are answered and another member leads.
 pub(crate) const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -116,34 +120,6 @@ pub(crate) const CUT_LINK_PACE: HandOverPace = HandOverPace { wait: 10, rest: 20
 
 const _: () = assert!(3 * REPORT_ELECTION_TENTHS <= CUT_LINK_PACE.wait);
 
-/// Delay and cooldown of a leadership transfer away from a leader whose links flap. There is no
-/// delay, because the transfer request must be sent before the links fail again.
-pub(crate) const FLAPPING_PACE: HandOverPace = HandOverPace { wait: 0, rest: 10 };
-
-/// Number of times that a leader must lose touch with its quorum within
-/// [`LAPSE_WINDOW_ELECTION_TENTHS`] for its links to count as flapping. One or two short outages do
-/// not justify a leadership transfer, which interrupts writes too.
-pub(crate) const FLAPPING_LAPSES: usize = 3;
-
-/// Minimum time without responses from a quorum that counts as a brief loss of the quorum (a
-/// lapse), in tenths of an election timeout or of 1 s, whichever is longer. With a short heartbeat
-/// interval, jitter would count otherwise.
-pub(crate) const LAPSE_ELECTION_TENTHS: u64 = 4;
-
-// A lapse must be longer than the report interval: while a long append is in transit, a leader
-// hears only the health reports of its followers.
-const _: () = assert!(LAPSE_ELECTION_TENTHS > REPORT_ELECTION_TENTHS);
-
-/// Time window in which a leader's brief losses of its quorum are counted to detect flapping links,
-/// in tenths of an election timeout or of 1 s, whichever is longer.
-pub(crate) const LAPSE_WINDOW_ELECTION_TENTHS: u64 = 100;
-
-/// Time for which a member whose links have flapped reports one working link fewer than it has, so
-/// that other members are preferred as the leader. It is given in tenths of an election timeout or
-/// of 1 s, whichever is longer. It is long, because a member learns only as the leader whether its
-/// links still flap.
-pub(crate) const FLAPPING_ELECTION_TENTHS: u64 = 600;
-
 /// Delay and cooldown of a leadership transfer to a member with a faster disk or a higher priority. Both
 /// can be long, because all members serve meanwhile.
 pub(crate) const PREFERENCE_PACE: HandOverPace = HandOverPace {
@@ -201,13 +177,11 @@ pub(crate) const LEADERLESS_ELECTION_TENTHS: u64 = 40;
 
 // Admission control
 
-/// How long a proposal may wait for room in the admission window, in microseconds. Clients wait 5 s for
-/// its answer.
-pub(crate) const ADMISSION_TIMEOUT_MICROS: u64 = 2_000_000;
+/// The part of `Config::max_pending_bytes` from which the limits on entries in flight are derived.
+/// Any further bytes only let a longer burst wait for admission.
+pub(crate) const MAX_PIPELINE_BYTES: usize = 64 << 20;
 
-const _: () = assert!((ADMISSION_TIMEOUT_MICROS as u128) < BASE_REQUEST_TIMEOUT.as_micros());
-
-/// Divides `Config::max_pending_bytes` to give the bytes of proposals that all voters together may have in
+/// Divides the bytes of the pipeline to give the bytes of proposals that all voters together may have in
 /// flight: 8 MiB by default. That keeps logs and appliers busy, and is far less than a peer link buffers.
 pub(crate) const WINDOW_DIVISOR: usize = 8;
 
@@ -236,7 +210,7 @@ pub(crate) const COMMAND_OVERHEAD_BYTES: usize = 128;
 
 // Backpressure, and the size of entries
 
-/// Divides `Config::max_pending_bytes` to give the bytes of unwritten and unapplied entries at which
+/// Divides the bytes of the pipeline to give the bytes of unwritten and unapplied entries at which
 /// backpressure begins: 32 MiB by default. That is four times the cluster's limit on proposals in flight, so
 /// only a member that lags behind the quorum reaches it.
 pub(crate) const BACKLOG_DIVISOR: usize = 2;
@@ -378,7 +352,7 @@ pub(crate) const MAX_HELD_READS: usize = 64;
 
 // Leases
 
-/// Time, in heartbeat intervals, after which leases stop ageing if a leader hears no quorum, or a follower
+/// Time, in heartbeat intervals, after which no lease expires if a leader hears no quorum, or a follower
 /// no leader. It is capped at one election timeout.
 pub(crate) const LEASE_SILENCE_HEARTBEATS: u64 = 3;
 

@@ -152,9 +152,6 @@ pub(crate) const OWN_URL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a login waits for the first leader of an imported cluster to replace the token signing
 /// key.
 pub(crate) const TOKEN_KEY_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long logins and `auth enable` wait, in total, for a new or restored cluster to agree on its
-/// version. It allows for several attempts beside a member that does not answer.
-pub(crate) const FIRST_AGREEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Time for which a member stays *retired* after `varvectl member keep` has left it off the list of
 /// members to keep. A member that stops within this time removes itself from the cluster.
@@ -530,6 +527,5 @@ const _: () = assert!(is_shorter(
 ));
 const _: () = assert!(is_shorter(DISCOVERY_BACKOFF_MIN, DISCOVERY_BACKOFF_MAX));
 const _: () = assert!(is_shorter(AGREEMENT_BACKOFF_MIN, AGREEMENT_BACKOFF_MAX));
-const _: () = assert!(is_shorter(MEMBER_LOAD_TIMEOUT, FIRST_AGREEMENT_TIMEOUT));
 const _: () = assert!(is_shorter(RECONNECT_BACKOFF_MIN, PROCESS_DOWN_BACKOFF_MAX));
 const _: () = assert!(is_shorter(PROCESS_DOWN_BACKOFF_MAX, RECONNECT_BACKOFF_MAX));

@@ -235,9 +235,7 @@ fn revealing_profile(mutation: Mutation) -> Option<Profile> {
         Mutation::DeposedRenewal | Mutation::StaleRead => Profile::Network,
         // These bugs appear when a member restarts during an election.
         Mutation::VoteNotPersisted | Mutation::TermForgotten => Profile::Disks,
-        Mutation::CrawlingLeaderLeads
-        | Mutation::LeasesHeldForEver
-        | Mutation::FlappingLeaderLeads => Profile::Degraded,
+        Mutation::CrawlingLeaderLeads | Mutation::LeasesHeldForEver => Profile::Degraded,
         Mutation::CutLinkIgnored
         | Mutation::DownLeaderAwaited
         | Mutation::IsolationUnnoticed

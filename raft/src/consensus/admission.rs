@@ -10,8 +10,10 @@
 //! 3. The clients are served fairly by bytes, so a client that sends little hardly waits for the
 //!    others (self-clocked fair queueing: S. J. Golestani, 1994).
 //!
-//! Every refusal is delayed by a second or two, even if it is certain from the start. Clients that
-//! repeat a refused write at once would otherwise keep the member busy with refusals.
+//! 4. A proposal waits for the request timeout, also while the member is out of service.
+//!
+//! If the queues are full, the refusal is delayed by an election timeout. Clients that repeat a
+//! refused write at once would otherwise keep the member busy with refusals.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,8 +23,8 @@ use super::proposals::{least_version_for, weight};
 use super::replica::Replica;
 use crate::responder::{Proposal, Replies, Responder};
 use crate::tuning::{
-    ADMISSION_TIMEOUT_MICROS, HEAVY_CLIENT_FACTOR, LIGHT_CLIENT_BYTES, MAX_APPLY_GAP,
-    MAX_DELAYED_REFUSALS, MAX_TURN_BYTES, WINDOW_DIVISOR,
+    HEAVY_CLIENT_FACTOR, LIGHT_CLIENT_BYTES, MAX_APPLY_GAP, MAX_DELAYED_REFUSALS, MAX_TURN_BYTES,
+    WINDOW_DIVISOR,
 };
 
 /// The queued proposals of one client, each with the tick of its arrival.
@@ -165,18 +167,19 @@ impl Admission {
 
 impl Replica {
     /// Accepts a proposal. A client's proposal is subject to fair queueing; the member's own
-    /// bypasses it.
+    /// bypasses it, and is refused while the member is out of service.
     pub(super) fn propose(&mut self, client: Option<u64>, proposal: Proposal) {
         let least = least_version_for(proposal.commands.len());
         let is_too_large = least > self.raft.membership.cluster_version();
         let too_large = is_too_large.then_some(ApiError::RequestTooLarge);
-        if let Some(error) = self.refusal().or(too_large) {
+        let is_final = |error: &ApiError| client.is_none() || *error == ApiError::Stopped;
+        if let Some(error) = self.refusal().filter(is_final).or(too_large) {
             return self.proposals.refuse(proposal.responder, error);
         }
         let raft = &self.raft;
         let (_, sent) = self.proposals.pending();
         let now = raft.tick;
-        let limit = raft.settings.max_pending_bytes;
+        let limit = raft.settings.max_queued_bytes;
         let committed = raft.commit_index();
         let gap = committed.saturating_sub(raft.applied);
         if gap > MAX_APPLY_GAP || !self.admission.fits(client, &proposal, sent, limit) {
@@ -219,14 +222,14 @@ impl Replica {
         self.proposals.window_bytes() + self.admission.applying_bytes <= window
     }
 
-    /// Refuses the proposals that have waited for the admission timeout. Proposals that were
-    /// dropped under overload are refused after half that time. The search for timed-out proposals
+    /// Refuses the proposals that have waited for the request timeout. Proposals that were
+    /// dropped under overload are refused after an election timeout. The search for timed-out proposals
     /// visits every waiting client, so it runs only once per heartbeat interval.
     pub(super) fn expire_unadmitted(&mut self) {
         let now = self.raft.tick;
         let settings = &self.raft.settings;
-        let timeout = ADMISSION_TIMEOUT_MICROS.div_ceil(settings.tick_micros);
-        let is_due = |(arrival, _): &mut (u64, _)| *arrival + timeout / 2 <= now;
+        let timeout = settings.request_timeout_ticks;
+        let is_due = |(arrival, _): &mut (u64, _)| *arrival + settings.election_ticks <= now;
         while let Some((_, responder)) = self.admission.dropped.pop_front_if(is_due) {
             self.proposals.refuse(responder, ApiError::TooManyRequests);
         }

@@ -126,7 +126,8 @@ impl Replica {
     /// Packs this member's waiting proposals into a few entries, and passes them to raft-rs.
     /// Returns whether raft-rs accepted any.
     fn send_own_batch(&mut self) -> bool {
-        if self.proposals.awaits_fate(self.raft.term()) {
+        // A write that waits in a cut link could take effect long after its caller has left.
+        if self.is_isolated || self.proposals.awaits_fate(self.raft.term()) {
             return false;
         }
         let mut sent = 0;

@@ -1,28 +1,30 @@
-//! A member watches its own disk: whether it is *stalled*, and how long its log writes take.
+//! A member watches its own disk: whether it is *stuck*, and how long its log writes take.
 //!
 //! Ticks, heartbeats and ReadIndex do not wait for the disk, so no other member would notice.
 //!
-//! | the member is stalled if | for |
+//! | the disk is stuck if | for |
 //! |---|---|
 //! | log writes are in flight, and none completes | two election timeouts, at least 2 s |
 //! | the store has no space for the next entry | an election timeout: a checkpoint may free some |
 //! | entries wait for the applier, and it applies none | the timeout of a request: one entry can take long |
 //! | the applier applies none, and the [backlog](super::backpressure) is at its limit | two election timeouts, at least 2 s: the member holds up the writes of others |
 //!
-//! Until the disk makes progress again,
-//! 1. a leader [hands over](super::leadership), and the member declines leadership;
-//! 2. the member refuses reads and writes, so that clients go to one that works. Keep-alives of leases
-//!    go on, because they need no disk;
-//! 3. it does not stand for election if its log is stuck, and later than the others if only its store is.
+//! Such a member reports that, and declines leadership. It does not stand for election if its log is
+//! stuck, and later than the others if only its store is.
 //!
-//! A sole voter only reports the stall, because its clients have no other member to fail over to.
+//! It is *stalled* only if the others can go on without it. Until the disk makes progress again,
+//! 1. a leader then [hands over](super::leadership);
+//! 2. the member sends its clients to one that works. Keep-alives of leases go on, because they need
+//!    no disk.
+//!
+//! If all disks pause, no member is better than another, so the leader stays and requests wait.
 
 use std::collections::VecDeque;
 
 use varve_engine::mutations::{Mutation, is_on};
 
 use super::raft_node::RaftNode;
-use crate::tuning::WRITE_TIME_PERIODS;
+use crate::tuning::{STALL_ELECTION_TENTHS, WRITE_TIME_PERIODS};
 
 /// The pending log writes and apply work, by which a stall is detected.
 #[derive(Clone, Copy)]
@@ -47,13 +49,19 @@ pub(super) struct Health {
     store_since: u64,
     is_store_full: bool,
     is_store_stuck: bool,
-    /// The tick at which the member last became stalled, that is, its log or its store got stuck.
-    stalled_at: u64,
+    /// The last tick at which the disk worked, or the other members were no better off.
+    level_at: u64,
+    /// The number of ticks for which the member has been stalled, as of the last tick.
+    stalled_for: Option<u64>,
     write_times: WriteTimes,
 }
 
 impl Health {
     pub(super) fn is_stalled(&self) -> bool {
+        self.is_stuck() && self.stalled_for.is_some()
+    }
+
+    pub(super) fn is_stuck(&self) -> bool {
         self.is_log_stuck || self.is_store_stuck
     }
 
@@ -70,8 +78,8 @@ impl Health {
     }
 
     /// Returns the number of ticks for which the member has been stalled.
-    pub(super) fn stalled_for(&self, now: u64) -> u64 {
-        now - self.stalled_at
+    pub(super) fn stalled_for(&self) -> Option<u64> {
+        self.stalled_for
     }
 
     /// Returns the number of ticks for which log writes have been in flight without any completing.
@@ -109,15 +117,21 @@ impl Health {
 
     /// Checks whether the log and the store make progress. Runs once per tick.
     pub(super) fn tick(&mut self, raft: &RaftNode, work: DiskWork) {
-        if !self.is_stalled() {
-            self.stalled_at = raft.tick;
-        }
         self.watch_log(raft, work);
         self.watch_store(raft, work);
         self.write_times.waited_micros += work.writes as u64 * raft.settings.tick_micros;
         if raft.tick.is_multiple_of(raft.settings.election_ticks) {
             self.write_times.end_period();
         }
+    }
+
+    /// Decides whether a stuck disk makes this member stalled. Runs after [`Health::tick`].
+    pub(super) fn compare(&mut self, raft: &RaftNode, do_others_work: bool) {
+        if !self.is_stuck() || !do_others_work {
+            self.level_at = raft.tick;
+        }
+        let patience = raft.settings.election_tenths(STALL_ELECTION_TENTHS).max(1);
+        self.stalled_for = (raft.tick - self.level_at).checked_sub(patience);
     }
 
     fn watch_log(&mut self, raft: &RaftNode, work: DiskWork) {

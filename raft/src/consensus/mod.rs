@@ -29,8 +29,7 @@
 //! [`ready`] turns the output of raft-rs into log writes, messages and entries to apply;
 //! [`log_release`] drops the log behind a checkpoint; [`peer_message`] decides which messages reach
 //! raft-rs, and [`message_check`] refuses those that no member sends. [`read_requests`] has the
-//! messages of linearizable reads, and [`summary`] the status of all parts. [`rule`] names the
-//! rules that came with a cluster version.
+//! messages of linearizable reads, and [`summary`] the status of all parts.
 
 mod admission;
 mod backpressure;

@@ -123,7 +123,7 @@ impl Replica {
             {
                 return;
             }
-            MessageType::MsgTimeoutNow if self.health.is_stalled() => return,
+            MessageType::MsgTimeoutNow if self.health.is_stuck() => return,
             MessageType::MsgHeartbeatResponse => return self.raft.heartbeat_answered(message),
             MessageType::MsgRequestPreVote
                 if !self.quick_election.yields_to(&mut self.raft, &message) =>

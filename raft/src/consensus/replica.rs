@@ -241,15 +241,13 @@ impl Replica {
         !self.install.is_recording() && self.writes.is_log_durable(&self.raft)
     }
 
-    /// Returns the error with which this member refuses reads and writes, or `None` if it serves
-    /// them.
+    /// Returns the error with which this member sends requests elsewhere, or `None` if it is in
+    /// service.
     pub(super) fn refusal(&self) -> Option<ApiError> {
         if self.reconfiguration.is_removed() || self.doubted_remover.is_some() {
             return Some(ApiError::Stopped);
         }
-        // A sole voter keeps serving, because its clients have no other member to fail over to.
-        let is_stalled = self.health.is_stalled() && !self.raft.is_alone();
-        (is_stalled || self.is_isolated).then_some(ApiError::NoLeader)
+        (self.health.is_stalled() || self.is_isolated).then_some(ApiError::NoLeader)
     }
 
     fn read(&mut self, responder: Responder<ReadView>) {
@@ -280,7 +278,8 @@ impl Replica {
         self.reads.expire(self.raft.tick);
     }
 
-    /// Checks this member's disk and links. Refuses the pending requests once it cannot serve them.
+    /// Checks this member's disk and links. Once it is out of service, it refuses the pending reads
+    /// and keep-alives, which their callers can repeat here or elsewhere. Writes go on waiting.
     fn watch_self(&mut self) {
         let was_refusing = self.refusal().is_some();
         let work = DiskWork {
@@ -289,6 +288,8 @@ impl Replica {
             is_at_limit: !self.takes_entries(),
         };
         self.health.tick(&self.raft, work);
+        let do_others_work = self.leadership.do_others_work(&self.raft, &self.health);
+        self.health.compare(&self.raft, do_others_work);
         self.leadership.tick(&mut self.raft, &self.health);
         self.is_isolated =
             self.leadership.is_isolated(&self.raft) && !is_on(Mutation::IsolationUnnoticed);
@@ -299,8 +300,6 @@ impl Replica {
             self.leadership.note_outage(&self.raft);
         }
         if self.refusal().is_some() && !was_refusing {
-            self.refuse_unadmitted(u64::MAX, ApiError::NoLeader);
-            self.proposals.give_up();
             self.reads.refuse_all(ApiError::NoLeader);
         }
     }
@@ -321,7 +320,7 @@ impl Replica {
     }
 
     fn is_fit_to_lead(&self) -> bool {
-        self.raft.is_voter() && self.refusal().is_none()
+        self.raft.is_voter() && self.refusal().is_none() && !self.health.is_stuck()
     }
 
     /// Advances raft-rs by one tick, so that it sends heartbeats or starts an election when due.

@@ -236,7 +236,7 @@ impl Machine for AppliedMember {
             if is_full {
                 self.shared.input(TurnInput::StoreFull);
                 self.refuse_waiting_vacuums(jobs);
-                if self.shared.refuses_requests() {
+                if self.shared.refuses_requests() || self.shared.is_stuck() {
                     time_out_waiting_writes(jobs);
                 }
             }

@@ -46,7 +46,7 @@ impl NodeHandle {
     }
 
     /// Proposes commands of the client that has this number. Under overload, clients are served by
-    /// fair queueing. Commands that are not admitted within two seconds are refused with
+    /// fair queueing. Commands that are not admitted within the request timeout are refused with
     /// [`ApiError::TooManyRequests`], and never take effect.
     pub fn propose_for(&self, client: u64, proposal: Proposal) {
         self.submit(Some(client), proposal);
@@ -341,10 +341,16 @@ impl NodeHandle {
         self.shared.is_disk_stuck()
     }
 
-    /// Returns whether this member refuses reads and writes, so that its clients must fail over: it
-    /// was removed, it is isolated, or its log or store accepts no entries.
+    /// Returns whether this member's clients should fail over: it was removed, it is isolated, or its
+    /// log or store accepts no entries while others do. It then refuses reads and its own proposals.
+    /// Unless it was removed, the [proposals of clients](NodeHandle::propose_for) wait.
     pub fn refuses_requests(&self) -> bool {
         self.shared.refuses_requests()
+    }
+
+    /// Returns whether this member's log or store accepts no entries, and it is not the only voter.
+    pub fn is_stuck(&self) -> bool {
+        self.shared.is_stuck()
     }
 
     /// Returns whether this member is isolated from its cluster.

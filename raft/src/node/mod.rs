@@ -62,7 +62,9 @@ use crate::node::parts::{Parts, Surroundings};
 use crate::node::shared::{Shared, WakeCore};
 use crate::node::watchers::Watchers;
 use crate::transport::Transport;
-use crate::tuning::{MAX_APPLY_BYTES, READ_INDEX_RETRY_INTERVAL, SHUTDOWN_POLL_INTERVAL};
+use crate::tuning::{
+    MAX_APPLY_BYTES, MAX_PIPELINE_BYTES, READ_INDEX_RETRY_INTERVAL, SHUTDOWN_POLL_INTERVAL,
+};
 
 /// A running node. Dropping it stops the threads without a transfer of leadership.
 pub struct Node {
@@ -238,7 +240,8 @@ pub(crate) fn settings(config: &Config, member_id: u64) -> Settings {
         request_timeout_ticks: config.ticks(config.request_timeout()),
         read_retry_ticks: config.ticks(READ_INDEX_RETRY_INTERVAL),
         disk_limit_ticks: config.ticks(config.disk_limit()),
-        max_pending_bytes: config.max_pending_bytes,
+        max_pending_bytes: config.max_pending_bytes.min(MAX_PIPELINE_BYTES),
+        max_queued_bytes: config.max_pending_bytes,
         max_apply_bytes: MAX_APPLY_BYTES,
         catchup_entries: config.snapshot_catchup_entries,
         catchup_bytes: config.snapshot_catchup_bytes,

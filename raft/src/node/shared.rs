@@ -202,7 +202,15 @@ impl Shared {
         let set = |cell: &AtomicU64, value: u64| cell.store(value, Ordering::Relaxed);
         let flag = |cell: &AtomicBool, value: bool| cell.store(value, Ordering::Relaxed);
         let own = &self.status;
-        let observed = (self.leader(), self.must_heal(), self.is_removed());
+        let observed = || {
+            (
+                self.leader(),
+                self.must_heal(),
+                self.is_removed(),
+                self.refuses_requests(),
+            )
+        };
+        let before = observed();
         set(&own.term, status.term);
         set(&own.leader, status.leader);
         set(&own.last_index, status.last_index);
@@ -253,7 +261,7 @@ impl Shared {
         let waited_ms = status.log_waits_ticks.saturating_mul(tick_ms);
         set(&metrics.log_waits_ms, waited_ms);
         self.set_stalls(status, waited_ms);
-        if observed != (status.leader, status.must_heal, status.is_removed) {
+        if observed() != before {
             self.observers.wake();
         }
     }
@@ -265,7 +273,7 @@ impl Shared {
             if status.is_disk_stuck {
                 tracing::error!(
                     "the disk is stuck: no log write has completed for {waited_ms} ms; until one \
-                     does, this member refuses requests and leaves leadership to others (check the \
+                     does, this member leaves its clients and leadership to others that work (check the \
                      device of the data directory)"
                 );
             } else {
@@ -276,7 +284,7 @@ impl Shared {
             if status.is_store_stuck {
                 tracing::error!(
                     "the store applies no entries; until it does, this member sends its clients \
-                     away and leaves leadership to others, if there are other voters (check the \
+                     away and leaves leadership to others that work (check the \
                      free space and the device of the data directory)"
                 );
             } else {
@@ -297,6 +305,11 @@ impl Shared {
 
     pub(crate) fn is_store_stuck(&self) -> bool {
         self.status.is_store_stuck.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_stuck(&self) -> bool {
+        (self.is_disk_stuck() || self.is_store_stuck())
+            && self.membership.load().voters().count() > 1
     }
 
     pub(crate) fn refuses_requests(&self) -> bool {

@@ -8,12 +8,11 @@
 //!
 //! - each member of the quorum completes a write at least once in [`MAX_GAP_US`];
 //! - at most [`MAX_NEW_TERMS`] further leaders are elected;
-//! - a member whose links flap does not lead all the time;
 //! - a lease that nobody renews expires within [`MAX_LEASE_US`].
 
 use std::collections::BTreeMap;
 
-use varve_types::{ClusterVersion, Command, LeaseGrantRequest};
+use varve_types::{Command, LeaseGrantRequest};
 
 use super::inbox::Inbox;
 use super::network::Link;
@@ -106,15 +105,6 @@ impl World {
             self.beat(&mut trial);
         }
         let terms = self.invariants.terms_led();
-        // Expect a flapping leader to hand over only if all members send health reports. A member
-        // below cluster version 4 sends none, so only the leader hears from it, and the leader
-        // seems better connected than any other member. A member whose store is full may never
-        // reach version 4.
-        let has_reports = |id: &u64| {
-            self.node(*id)
-                .is_some_and(|it| it.members().cluster_version() >= ClusterVersion::FOURTH)
-        };
-        let first_leader = self.leader().filter(|_| self.hosts.keys().all(has_reports));
         let grants = Inbox::default();
         let mut granted_at = None;
         while self.schedule.now() < start + OBSERVED_US {
@@ -136,10 +126,6 @@ impl World {
         }
         let has_settled = self.invariants.terms_led() <= terms + MAX_NEW_TERMS;
         self.demand(&trial, has_settled, "leadership does not settle");
-        let ailment = first_leader.and_then(|id| trial.ailments.get(&id));
-        let has_stayed = self.invariants.terms_led() == terms && self.leader() == first_leader;
-        let flaps_on = has_stayed && matches!(ailment, Some(Ailment::Flaps(_)));
-        self.demand(&trial, !flaps_on, "a leader whose links flap stays");
         self.count("quorum served beside degraded members");
     }
 

@@ -42,6 +42,8 @@ const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("lost proposal sent again", &[Everything, Membership, Disks, Network, Failovers], |node| get(&node.metrics().proposals_repeated)),
     ("election after a broken connection", &[Everything, Disks, Network, Failovers], |node| get(&node.metrics().quick_elections)),
     ("leadership offered to a better member", &[Everything, Network, StuckDisks, Failovers], |node| get(&node.metrics().hand_overs)),
+    ("stuck member kept its clients", &[Everything, Disks], |node| (node.handle.is_stuck() && !node.handle.refuses_requests()).into()),
+    ("write waited at a member out of service", &[Everything, Network, Failovers], |node| (node.handle.refuses_requests() && node.replica().pending_proposals() > 0).into()),
     ("isolation noticed", &[Everything, Network, Failovers], |node| node.replica().status().is_isolated.into()),
     ("history kept for resumed watches", &[Everything, Network, Failovers], |node| has_resumable_history(node).into()),
     ("lease's deadline learned from the leader", OUTAGES, |node| node.replica().learned_deadlines()),

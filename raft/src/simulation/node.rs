@@ -154,6 +154,7 @@ impl SimNode {
             read_retry_ticks: 5 * heartbeat,
             disk_limit_ticks: 20 * heartbeat,
             max_pending_bytes: plan.max_pending_bytes,
+            max_queued_bytes: plan.max_pending_bytes,
             max_apply_bytes: plan.max_apply_bytes,
             catchup_entries: config.snapshot_catchup_entries,
             catchup_bytes: 1 << 20,

@@ -317,7 +317,7 @@ fn a_leader_whose_disk_hangs_steps_down_until_the_disk_works() {
     member.poll();
     // The leader still sends heartbeats and gets answers.
     let mut asked_to_lead = None;
-    for tick in 1..=50 {
+    for tick in 1..=59 {
         member.step(TurnInput::Tick);
         let mut output = member.poll();
         for other in others {
@@ -336,15 +336,14 @@ fn a_leader_whose_disk_hangs_steps_down_until_the_disk_works() {
         }
         assert_eq!(
             member.replica.raft.is_leader(),
-            tick < 50,
+            tick < 59,
             "after {tick} ticks"
         );
     }
-    assert_eq!(asked_to_lead, Some(40));
+    assert_eq!(asked_to_lead, Some(49));
     let told: Vec<ApiError> = refused.try_iter().collect();
-    let maybe = ApiError::TimeoutLeaderFailure;
     let not = ApiError::NoLeader;
-    assert_eq!(told, [maybe, maybe, not, not]);
+    assert_eq!(told, [not], "the writes go on waiting");
     // Until the disk works, it refuses requests and does not become a candidate.
     member.step(proposal(&sender));
     member.step(TurnInput::Read(refusal(&sender)));
@@ -353,6 +352,7 @@ fn a_leader_whose_disk_hangs_steps_down_until_the_disk_works() {
         member.step(TurnInput::Tick);
         assert_eq!(types(&member.poll()), []);
     }
+    assert_eq!(refused.try_iter().count(), 3, "the writes have timed out");
     assert!(member.replica.status().is_disk_stuck);
     member.complete_write();
     member.poll();

@@ -327,38 +327,51 @@ fn a_leader_that_commits_nothing_steps_down_unless_its_followers_are_stalled() {
     assert_eq!(ticks_until_step_down(Some(STALLED)), None);
 }
 
-/// Returns how often a leader offers to transfer leadership during `lapses` cycles. In each cycle,
-/// it hears its followers for 2 s, and then nothing for half a second. The followers report
-/// `condition` and `links`.
-fn offers_after_lapses(lapses: usize, condition: u8, links: u8) -> u64 {
-    let mut leader = upgraded_leader();
-    let heard = [true; 40];
-    let silent = [false; 10];
-    let mut ticks = [&heard[..], &silent].concat().repeat(lapses);
-    ticks.extend(&heard[..5]);
-    for is_heard in ticks {
-        for from in leader.followers.into_iter().filter(|_| is_heard) {
-            let bytes = [&[wire::REPORT, condition, 1, links][..], &[0; 20]]
-                .concat()
-                .into();
-            leader.member.step(TurnInput::Peer { from, bytes });
+impl Leader {
+    /// Lets ticks pass in which the followers report `condition`, or are silent. The disk does nothing.
+    fn hear(&mut self, condition: Option<u8>, ticks: usize) {
+        for _ in 0..ticks {
+            if let Some(condition) = condition {
+                for from in self.followers {
+                    self.member.step(report(from, condition));
+                    let beat = message(MessageType::MsgHeartbeatResponse, from, self.own, 2);
+                    deliver(&mut self.member, &beat);
+                }
+            }
+            self.member.step(TurnInput::Tick);
+            self.member.poll();
         }
-        leader.member.step(TurnInput::Tick);
-        leader.member.settle();
     }
-    leader.member.replica.status().hand_overs
 }
 
 #[test]
-fn a_leader_transfers_leadership_after_three_brief_quorum_losses_if_the_others_form_a_quorum() {
-    assert_eq!(offers_after_lapses(2, WORKS, 2), 0);
-    assert_eq!(offers_after_lapses(3, WORKS, 2), 1);
-    assert_eq!(offers_after_lapses(3, STALLED, 2), 0);
-    assert_eq!(
-        offers_after_lapses(3, WORKS, 1),
-        0,
-        "the others do not reach each other"
-    );
+fn brief_silences_neither_change_the_leader_nor_prolong_a_lease() {
+    let mut leader = upgraded_leader();
+    leader.log(&Command::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 10 }));
+    // Each round takes a second.
+    for second in 0..=10 {
+        assert!(leader.has_lease(1) || second == 10, "after {second} s");
+        leader.hear(None, 14);
+        leader.hear(Some(WORKS), 6);
+        leader.member.settle();
+        leader.commit();
+    }
+    assert!(!leader.has_lease(1));
+    assert_eq!(leader.member.replica.status().hand_overs, 0);
+}
+
+#[test]
+fn a_leader_with_a_stuck_disk_stays_in_service_until_the_other_disks_work() {
+    let mut leader = upgraded_leader();
+    leader.propose(&put());
+    leader.hear(Some(WORKS), 42);
+    leader.hear(Some(STALLED), 1000);
+    let status = leader.member.replica.status();
+    assert!(status.is_disk_stuck && status.is_leader);
+    assert!(!status.refuses_requests && status.hand_overs == 0);
+    leader.hear(Some(WORKS), 25);
+    let status = leader.member.replica.status();
+    assert!(status.refuses_requests && !status.is_leader);
 }
 
 #[test]

@@ -92,6 +92,7 @@ impl Member {
             read_retry_ticks: 10,
             disk_limit_ticks: 40,
             max_pending_bytes: 1 << 20,
+            max_queued_bytes: 1 << 20,
             max_apply_bytes: 2 << 10,
             catchup_entries: config.snapshot_catchup_entries,
             catchup_bytes: 1 << 20,

@@ -365,6 +365,7 @@ fn a_leader_whose_store_is_full_hands_over_and_refuses_requests() {
     leader.log(&put());
     leader.member.step(TurnInput::StoreFull);
     assert!(leader.wait(19).is_empty(), "a checkpoint may free space");
+    assert!(leader.wait(9).is_empty(), "the others may be full too");
     assert!(refusal.try_recv().is_err());
     assert_eq!(leader.wait(1).len(), 1);
     assert_eq!(refusal.try_recv().unwrap(), Ok(ApiError::NoLeader));
@@ -379,7 +380,7 @@ fn a_leader_whose_store_is_full_hands_over_and_refuses_requests() {
 fn a_leader_transfers_leadership_once_its_store_has_hung_for_a_request_timeout() {
     let mut leader = Leader::new();
     leader.log(&put());
-    assert!(leader.wait(139).is_empty());
+    assert!(leader.wait(139 + 9).is_empty());
     assert_eq!(leader.wait(1).len(), 1);
 }
 

@@ -11,10 +11,11 @@ use h2::{Reason, RecvStream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Request};
 use tokio::sync::mpsc::Receiver;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use varve::api::{self, Credentials, Failure, code};
 use varve::metrics::{Call, Method};
 use varve::service::GivesUp;
+use varve_etcd_api::RangeRequest;
 use varve_types::ApiError;
 
 use crate::context::CallContext;
@@ -22,7 +23,7 @@ use crate::methods::{self, EncodedReply, Route, UnreadCall};
 use crate::replies::{GRPC, Replies};
 use crate::requests::{CALL_BYTES, CallReceiver};
 use crate::returns::CallPrint;
-use crate::turn_away::Redirect;
+use crate::tuning::FIRST_CALLS_PERIOD;
 use crate::write_table::{BegunWrite, WriteTable};
 
 /// Returns whether a request is a gRPC call.
@@ -115,7 +116,8 @@ pub(crate) struct OpenCall {
     id: u32,
     route: Route,
     caller: Caller,
-    redirect: Redirect,
+    /// Whether the member was sending its clients away when the call arrived, and cannot serve it alone.
+    may_leave: bool,
     pub(crate) counted: Option<Call>,
     pub(crate) deadline: Option<Instant>,
     pub(crate) replies: Replies,
@@ -143,14 +145,15 @@ pub(crate) fn answer<'l>(
     let encoding = headers.get("grpc-encoding").cloned();
     let time = headers.get("grpc-timeout");
     let time = time.and_then(|time| api::parse_timeout(time.as_bytes()));
-    // A call that requires a leader is not redirected, because its client must be told that there
-    // is none. Open-ended streams are the exception, because the client reopens them itself.
-    let may_move = !metadata.needs_leader || route.is_endless();
+    // A client that requires a leader must be told if there is none. Open-ended streams are the
+    // exception, because the client reopens them itself.
+    let lacks_leader = metadata.needs_leader && api::require_leader(&link.service).is_err();
+    let may_move = !lacks_leader || route.is_endless();
     let movable = route.method().filter(|_| may_move);
     let call = OpenCall {
         id,
         route,
-        redirect: link.turn_away.begin(&link.service, id, movable),
+        may_leave: link.turn_away.begin(&link.service, id, movable),
         caller: Caller {
             is_stream: route.is_endless(),
             is_login: route.method() == Some(Method::Authenticate),
@@ -171,7 +174,7 @@ pub(crate) fn answer<'l>(
             return None;
         }
     };
-    if call.redirect == Redirect::Never
+    if !call.may_leave
         && let Some(begun) = BegunWrite::of(link, route, &metadata, &mut incoming)
     {
         table.add(link, call, incoming, begun);
@@ -188,12 +191,7 @@ impl OpenCall {
         metadata: CallMetadata<'_>,
         mut incoming: CallReceiver,
     ) {
-        let hash = match self.redirect {
-            Redirect::Never => 0,
-            _ => incoming.peek_hash(),
-        };
-        if self.redirect == Redirect::BeforeStart && Box::pin(self.is_redirected(link, hash)).await
-        {
+        if self.may_leave && Box::pin(self.is_redirected(link, &mut incoming)).await {
             return self.turn_away();
         }
         let deadline = self.deadline;
@@ -224,23 +222,30 @@ impl OpenCall {
             outcome = method => outcome,
             () = expired => Err(api::deadline_exceeded()),
         };
-        let is_refused = self.redirect == Redirect::IfRefused && lacks_leader(&outcome);
-        if is_refused && Box::pin(self.is_redirected(link, hash)).await {
-            return self.turn_away();
-        }
         self.end(link, outcome);
     }
 
     /// Waits for the decision whether to redirect this call. Returns true if the client will retry
     /// it at another member.
-    fn is_redirected<'l>(
-        &self,
-        link: &'l CallContext,
-        hash: u64,
-    ) -> impl Future<Output = bool> + use<'l> {
-        let deadline = self.deadline;
-        link.turn_away
-            .redirects(&link.service, self.id, CallPrint { deadline, hash })
+    async fn is_redirected(&mut self, link: &CallContext, incoming: &mut CallReceiver) -> bool {
+        // An error is ignored here, because the next read reports it again.
+        let _ = timeout(FIRST_CALLS_PERIOD, incoming.fill()).await;
+        let is_range = matches!(
+            self.route.method(),
+            Some(Method::Range | Method::RangeStream)
+        );
+        if is_range
+            && incoming
+                .peek_one()
+                .is_some_and(|it: RangeRequest| it.serializable)
+        {
+            return false;
+        }
+        let call = CallPrint {
+            deadline: self.deadline,
+            hash: incoming.peek_hash(),
+        };
+        link.turn_away.redirects(&link.service, self.id, call).await
     }
 
     /// Counts a redirected call in the metrics, and refuses it as unprocessed so that the client

@@ -99,9 +99,7 @@ impl CallReceiver {
 
     /// Returns a hash of the method and of the first bytes of the message, if those have arrived. They
     /// stay unread.
-    pub(crate) fn peek_hash(&mut self) -> u64 {
-        // An error is ignored here, because the next read reports it again.
-        let _ = self.fill().now_or_never();
+    pub(crate) fn peek_hash(&self) -> u64 {
         let start = &self.unread[..self.unread.len().min(HASHED_BYTES)];
         let method = self.method.map(|it| it as usize);
         BuildHasherDefault::<DefaultHasher>::new().hash_one((method, start))
@@ -189,7 +187,7 @@ impl CallReceiver {
     }
 
     /// Waits for unread bytes. Returns false once the client has closed its half of the call.
-    async fn fill(&mut self) -> Result<bool, Failure> {
+    pub(crate) async fn fill(&mut self) -> Result<bool, Failure> {
         while self.unread.is_empty() {
             let Some(frame) = self.next_frame().await? else {
                 return Ok(false);

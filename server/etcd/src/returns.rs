@@ -10,10 +10,12 @@
 //! | redirected | it repeats the redirected call, with the same message and deadline |
 //!
 //! A busy client has new calls right after the SETTINGS frame too, so only the second row is
-//! certain. After a wrong guess, calls fail that another member would have served, as they do with
+//! certain. After a wrong guess, calls wait that another member would have served, as they do with
 //! etcd.
 
 use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -28,7 +30,8 @@ static DEPARTURES: Mutex<VecDeque<Departure>> = Mutex::new(VecDeque::new());
 
 struct Departure {
     host: String,
-    at: Instant,
+    /// The time in which the client is expected to reconnect.
+    period: Range<Instant>,
     /// Fingerprint of the gRPC call that the redirected client is going to retry, if there is one.
     call: Option<CallPrint>,
 }
@@ -69,15 +72,15 @@ impl Visit {
         }
     }
 
-    /// Records that the client is redirected, and which call it is going to retry.
-    pub(crate) fn note_departure(&self, call: Option<CallPrint>, now: Instant) {
+    /// Records that the client is redirected, and which call it is going to retry after `delay`.
+    pub(crate) fn note_departure(&self, call: Option<CallPrint>, now: Instant, delay: Duration) {
         let mut departures = DEPARTURES.lock();
-        let is_old = |it: &mut Departure| it.at + 2 * RETURN_PERIOD < now;
+        let is_old = |it: &mut Departure| it.period.end + RETURN_PERIOD < now;
         while departures.pop_front_if(is_old).is_some() {}
         if departures.len() < MAX_DEPARTURES {
             departures.push_back(Departure {
                 host: self.host.clone(),
-                at: now,
+                period: now..now + delay + RETURN_PERIOD,
                 call,
             });
         }
@@ -87,9 +90,7 @@ impl Visit {
     /// for the connection. The call arrives at `now`.
     pub(crate) fn stays_until(&self, call: &CallPrint, now: Instant) -> Option<Instant> {
         let departures = DEPARTURES.lock();
-        let is_own = |it: &&Departure| {
-            (it.at..it.at + RETURN_PERIOD).contains(&self.accepted) && it.host == self.host
-        };
+        let is_own = |it: &&Departure| it.period.contains(&self.accepted) && it.host == self.host;
         let mut own = departures.iter().filter(is_own).peekable();
         if own.peek().is_none() {
             let end = self.accepted + SETTINGS_HOLD_PERIOD + FIRST_CALLS_PERIOD;
@@ -102,8 +103,6 @@ impl Visit {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
@@ -124,9 +123,9 @@ mod tests {
         );
         assert_eq!(visit("new").stays_until(&call(None, 1), at(900)), None);
 
-        visit("busy").note_departure(None, start);
+        visit("busy").note_departure(None, start, Duration::ZERO);
         assert_eq!(stay("busy", call(None, 1)), None);
-        visit("busy").note_departure(Some(call(Some(3000), 1)), start);
+        visit("busy").note_departure(Some(call(Some(3000), 1)), start, Duration::ZERO);
         assert_eq!(stay("busy", call(Some(3260), 1)), None);
         assert_eq!(stay("busy", call(Some(3000), 2)), None);
         assert_eq!(
@@ -134,7 +133,7 @@ mod tests {
             Some(opened + STAY_PERIOD)
         );
 
-        visit("[::1]").note_departure(Some(call(None, 1)), start);
+        visit("[::1]").note_departure(Some(call(None, 1)), start, Duration::ZERO);
         assert_eq!(stay("[::1]", call(None, 2)), None);
         assert_eq!(stay("[::1]", call(None, 1)), Some(opened + STAY_PERIOD));
     }

@@ -11,14 +11,18 @@
 //! gRPC's own error, and its reads would wait for each new connection. Such a client *stays*, and is
 //! served as by etcd.
 //!
+//! For the same reason, a member that has just been isolated [hesitates](Service::hesitation). A first
+//! GOAWAY then only steers the later calls away.
+//!
 //! Invariant: a call after the last *kept* call, the one that GOAWAY names, has had no effect. Such
 //! a call has not begun, or it can be repeated. Calls that need no leader are served, so that
 //! operators can inspect a member that redirects its clients.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, timeout};
 use varve::metrics::Method;
 use varve::service::Service;
 use varve_types::ApiError;
@@ -28,17 +32,7 @@ use crate::tuning::FIRST_CALLS_PERIOD;
 
 const GOAWAY: u8 = 7;
 const NO_ERROR: u32 = 0;
-
-/// When a call may be redirected to another member.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Redirect {
-    Never,
-    /// Before the call starts, because it needs a leader.
-    BeforeStart,
-    /// Only once the call is refused for lack of a leader, because it is a range and may be
-    /// serializable.
-    IfRefused,
-}
+const HIGHEST_STREAM: u32 = i32::MAX as u32;
 
 /// Tracks the calls of one connection that its client must not retry elsewhere.
 pub(crate) struct TurnAway {
@@ -46,7 +40,9 @@ pub(crate) struct TurnAway {
     last_kept: AtomicU32,
     /// Whether this member has decided to redirect the client with GOAWAY. The frame may not be sent yet.
     is_decided: AtomicBool,
-    is_sent: AtomicBool,
+    is_hesitating: AtomicBool,
+    /// The stream that the last GOAWAY has named, or `u32::MAX` before the first.
+    announced: AtomicU32,
     plan: Mutex<Plan>,
 }
 
@@ -54,9 +50,9 @@ pub(crate) struct TurnAway {
 #[derive(Clone, Copy)]
 enum Plan {
     Open,
-    /// The client is redirected at this time, unless another call shows that it has no other
+    /// The client is about to be redirected, unless another call shows that it has no other
     /// member.
-    Leaves(Instant),
+    Leaves,
     /// The client is exempt from redirection until this time.
     Stays(Instant),
 }
@@ -68,40 +64,48 @@ impl TurnAway {
             visit: Visit::new(address, Instant::now()),
             last_kept: AtomicU32::new(0),
             is_decided: AtomicBool::new(false),
-            is_sent: AtomicBool::new(false),
+            is_hesitating: AtomicBool::new(false),
+            announced: AtomicU32::new(u32::MAX),
             plan: Mutex::new(Plan::Open),
         }
     }
 
     /// Registers the new call of stream `id`. `method` is `None` for a call that must not be
-    /// redirected.
-    pub(crate) fn begin(&self, service: &Service, id: u32, method: Option<Method>) -> Redirect {
+    /// redirected. Returns whether the call must ask [`TurnAway::redirects`] before it starts.
+    pub(crate) fn begin(&self, service: &Service, id: u32, method: Option<Method>) -> bool {
         let is_kept = match method.filter(|_| service.sends_clients_away()) {
-            Some(Method::Range | Method::RangeStream) => return Redirect::IfRefused,
-            Some(method) if !may_be_served_alone(method) => return Redirect::BeforeStart,
+            Some(method) if !may_be_served_alone(method) => return true,
             None | Some(Method::Alarm | Method::Defragment | Method::Snapshot) => true,
             // While a redirect is planned, do not count this call as processed. GOAWAY would then
             // count all earlier calls too, including the one that is waiting to be redirected.
-            Some(_) => !matches!(*self.plan.lock(), Plan::Leaves(_)),
+            Some(_) => !matches!(*self.plan.lock(), Plan::Leaves),
         };
         if is_kept {
             self.keep(id);
         }
-        Redirect::Never
+        false
     }
 
     /// Decides whether to redirect the call of stream `id`, which this member cannot serve. Returns
     /// true if the client will retry the call, which must then get no reply. Otherwise the call
     /// continues here.
     pub(crate) async fn redirects(&self, service: &Service, id: u32, call: CallPrint) -> bool {
-        if let Plan::Leaves(at) = self.make_plan(id, call) {
+        let left = call
+            .deadline
+            .map_or(Duration::MAX, |it| it - Instant::now());
+        let hesitation = service.hesitation(left);
+        if let Plan::Leaves = self.make_plan(id, call, hesitation) {
+            if !hesitation.is_zero() {
+                self.is_hesitating.store(true, Ordering::Relaxed);
+                let _ = timeout(hesitation, service.recovery()).await;
+            }
             // Wait for further calls. A retried call would show that the client has no other
             // member.
-            sleep_until(at).await;
+            sleep(FIRST_CALLS_PERIOD).await;
             let mut plan = self.plan.lock();
             match *plan {
-                Plan::Leaves(_) if service.sends_clients_away() => self.decide(),
-                Plan::Leaves(_) => *plan = Plan::Open,
+                Plan::Leaves if service.sends_clients_away() => self.decide(),
+                Plan::Leaves => *plan = Plan::Open,
                 Plan::Open | Plan::Stays(_) => {}
             }
         }
@@ -109,7 +113,7 @@ impl TurnAway {
         id > self.last_kept.load(Ordering::Relaxed)
     }
 
-    fn make_plan(&self, id: u32, call: CallPrint) -> Plan {
+    fn make_plan(&self, id: u32, call: CallPrint, hesitation: Duration) -> Plan {
         let now = Instant::now();
         let mut plan = self.plan.lock();
         if matches!(*plan, Plan::Stays(until) if now < until) {
@@ -117,12 +121,12 @@ impl TurnAway {
         }
         if let Some(until) = self.visit.stays_until(&call, now) {
             *plan = Plan::Stays(until);
-        } else if !matches!(*plan, Plan::Leaves(_)) {
+        } else if !matches!(*plan, Plan::Leaves) {
             // Count the client's previous call as processed. Its stream ids are odd, so they differ
             // by 2.
             self.keep(id.saturating_sub(2));
-            self.visit.note_departure(Some(call), now);
-            *plan = Plan::Leaves(now + FIRST_CALLS_PERIOD);
+            self.visit.note_departure(Some(call), now, hesitation);
+            *plan = Plan::Leaves;
         }
         *plan
     }
@@ -137,7 +141,8 @@ impl TurnAway {
     /// Decides to redirect the client with GOAWAY. Calls that GOAWAY counts as processed continue.
     pub(crate) fn decide(&self) {
         if !self.is_decided.swap(true, Ordering::Relaxed) {
-            self.visit.note_departure(None, Instant::now());
+            self.visit
+                .note_departure(None, Instant::now(), Duration::ZERO);
         }
     }
 
@@ -145,12 +150,18 @@ impl TurnAway {
         self.is_decided.load(Ordering::Relaxed)
     }
 
-    /// Passes the GOAWAY frame to `write` if the redirect is decided and the frame is not sent yet.
+    /// Passes a GOAWAY frame to `write` if one is due.
     /// `write` returns whether it accepted the frame.
     pub(crate) fn send(&self, write: impl FnOnce(&[u8]) -> bool) {
-        if self.is_decided() && !self.is_sent.load(Ordering::Relaxed) {
-            let is_sent = write(&go_away(self.last_kept.load(Ordering::Relaxed)));
-            self.is_sent.store(is_sent, Ordering::Relaxed);
+        let last = if self.is_decided() {
+            self.last_kept.load(Ordering::Relaxed)
+        } else if self.is_hesitating.load(Ordering::Relaxed) {
+            HIGHEST_STREAM
+        } else {
+            return;
+        };
+        if last < self.announced.load(Ordering::Relaxed) && write(&go_away(last)) {
+            self.announced.store(last, Ordering::Relaxed);
         }
     }
 }
@@ -167,7 +178,6 @@ fn may_be_served_alone(method: Method) -> bool {
             | HashKV
             | Snapshot
             | Defragment
-            | Authenticate
             | Watch
             | LeaseKeepAlive
     )

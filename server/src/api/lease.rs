@@ -62,7 +62,7 @@ pub async fn keep_alive(
             }
         }
         if !ids.is_empty() {
-            let (header, renewed) = gate.node().renew(&ids).await?;
+            let (header, renewed) = gate.renew(&ids).await?;
             for lease in renewed {
                 out.send(LeaseKeepAliveResponse::new(&header, lease))
                     .await?;

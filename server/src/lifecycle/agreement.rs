@@ -34,17 +34,24 @@ pub(super) async fn ask_members(service: &Service) -> Option<Answers> {
     let others = members
         .members()
         .filter(|it| it.id != service.identity.member_id);
+    // A move keeps the client URLs of etcd's members, so before the first agreement they prove nothing.
+    let has_agreed = members.quota().is_some();
     let asked = join_all(others.map(|member| async move {
         let answer = peer_client::features(&service.cluster.dialer, &member.peer_urls).await;
-        (answer.is_some() || !member.client_urls.is_empty()).then_some((member.id, answer))
+        let has_run = has_agreed && !member.client_urls.is_empty();
+        (answer.is_some() || has_run).then_some((member.id, answer))
     }));
     let answers: Answers = asked.await.into_iter().flatten().collect();
     let has_answered = |voter: &&Member| {
         let is_its = |(id, answer): &(u64, Option<_>)| *id == voter.id && answer.is_some();
         voter.id == service.identity.member_id || answers.iter().any(is_its)
     };
-    (2 * members.voters().filter(has_answered).count() > members.voters().count())
-        .then_some(answers)
+    if 2 * members.voters().filter(has_answered).count() <= members.voters().count() {
+        // An earlier round may have set it.
+        let _ = service.lifecycle.cannot_agree.set(());
+        return None;
+    }
+    Some(answers)
 }
 
 /// Runs the background task that negotiates cluster-wide settings. Any member may raise the cluster
@@ -124,7 +131,8 @@ async fn agree(
         return Ok(false);
     };
     let mut obstacle = raise_version(service, &answers, allowed).await;
-    if leads {
+    // The first quota tells that the version is set.
+    if leads && !matches!(obstacle, Some(Obstacle::RaiseVersion { .. })) {
         obstacle = obstacle.or(set_quota(service, &answers).await);
         obstacle = replace_weak_key(service).await.err().or(obstacle);
     }

@@ -9,9 +9,6 @@ mod passwords;
 mod tokens;
 mod uses;
 
-use std::sync::OnceLock;
-
-use tokio::time::Instant;
 use varve_client::boot_clock;
 use varve_types::Caller;
 
@@ -26,8 +23,6 @@ use crate::config::{Config, MAX_USER_BYTES};
 pub struct Login {
     pub(crate) passwords: Passwords,
     pub(crate) tokens: Tokens,
-    /// The time at which logins stop waiting for a new cluster to agree on its version.
-    pub(crate) first_agreement_deadline: OnceLock<Instant>,
 }
 
 impl Login {
@@ -36,7 +31,6 @@ impl Login {
         Ok(Self {
             passwords: Passwords::new(config.bcrypt_cost)?,
             tokens: Tokens::new(config)?,
-            first_agreement_deadline: OnceLock::new(),
         })
     }
 

@@ -15,7 +15,7 @@
 
 use std::sync::Arc;
 
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 use varve_etcd_api::json::from_base64;
 use varve_protocol::{AuthenticateRequest, Request, WireError};
 use varve_raft::Auth;
@@ -25,7 +25,7 @@ use super::peer::Peer;
 use super::{Gate, Guarded, Service};
 use crate::login::{TokenRefusal, TokenScope, caller_without_password, is_sealed_by};
 use crate::telemetry::audit::Origin;
-use crate::tuning::{FIRST_AGREEMENT_TIMEOUT, TOKEN_KEY_TIMEOUT};
+use crate::tuning::TOKEN_KEY_TIMEOUT;
 
 /// The credentials that a client has sent.
 #[derive(Debug, PartialEq, Eq)]
@@ -118,7 +118,12 @@ impl Credentials {
                 {
                     return Ok(Some(caller));
                 }
-                (&**name, service.user_with(name, password).await)
+                (
+                    &**name,
+                    service
+                        .patiently(|| service.user_with(name, password))
+                        .await,
+                )
             }
             _ => ("", Err(ApiError::InvalidAuthToken.into())),
         };
@@ -161,7 +166,7 @@ impl Service {
     pub(super) async fn user_with(&self, name: &str, password: &str) -> Result<Caller, WireError> {
         self.confirm_rights().await?;
         if self.node.auth().is_enabled() {
-            self.await_first_agreement().await;
+            self.await_first_agreement().await?;
         }
         // Wait for a pending replacement of the token signing key. The new key would invalidate
         // this login at once, and etcd's clients would then abandon their watches.
@@ -185,15 +190,16 @@ impl Service {
         Err(ApiError::AuthFailed.into())
     }
 
-    /// Waits until a new or restored cluster has set its version. Below version 5, a lagging member
-    /// would accept a write with a revoked token. All calls share one deadline, so that logins work
-    /// even if the members never agree.
-    pub(super) async fn await_first_agreement(&self) {
-        let deadline = &self.login.first_agreement_deadline;
-        let deadline = *deadline.get_or_init(|| Instant::now() + FIRST_AGREEMENT_TIMEOUT);
+    /// Waits until a new, restored or moved cluster has set its version, or has shown that it cannot.
+    /// Below version 5, a lagging member would accept a write with a revoked token. Fails after the
+    /// request timeout.
+    pub(super) async fn await_first_agreement(&self) -> Result<(), ApiError> {
         // A cluster sets its version first and its quota afterwards.
         let agreed = self.node.until(|| self.node.members().quota().is_some());
-        let _ = timeout_at(deadline, agreed).await;
+        tokio::select! {
+            agreed = timeout(self.cluster.request_timeout, agreed) => agreed.or(Err(ApiError::Timeout)),
+            _ = self.lifecycle.cannot_agree.wait() => Ok(()),
+        }
     }
 
     /// Returns whether the leader is about to replace a weak token signing key, as after an import.

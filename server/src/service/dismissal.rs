@@ -6,8 +6,11 @@
 //! | frontend | |
 //! |---|---|
 //! | gRPC | sends GOAWAY, and delays the SETTINGS frame of new connections |
-//! | HTTP | closes the connection, or stays silent, in place of an error |
+//! | HTTP | lets the request wait, and closes the connection in place of an error |
 //! | binary | answers with an error after which Varve's clients ask the next member |
+//!
+//! Those signals steer later requests. One that a client of etcd has already sent waits for the
+//! member's recovery, until the request timeout.
 //!
 //! A stalled or isolated member cancels its watches, which would stay silent. It repeats that every
 //! second instead of refusing new watches, because clients that know no other member come back at
@@ -21,10 +24,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout_at};
+use varve_protocol::WireError;
 use varve_types::ApiError;
 
-use super::{Service, ask};
+use super::{Guarded, Service, ask};
 use crate::tuning::DISMISSAL_INTERVAL;
 
 /// The times at which this member has canceled all its watches.
@@ -71,6 +75,26 @@ impl Service {
         is_out && !node.is_removed() && !*self.lifecycle.leaving.borrow()
     }
 
+    /// Returns how long a call with this much time `left` should wait here before it is sent away. A
+    /// member that has just been isolated cannot know whether all others are too, and a call that two
+    /// members send away fails. So the two share one request timeout.
+    pub fn hesitation(&self, left: Duration) -> Duration {
+        let timeout = self.cluster.request_timeout;
+        if !self.node.is_isolated() || self.lifecycle.dismissals.stalled_for() >= timeout {
+            return Duration::ZERO;
+        }
+        left.saturating_sub(timeout / 2).min(timeout / 2)
+    }
+
+    /// Waits until this member is neither stalled nor isolated, or until it leaves.
+    pub async fn recovery(&self) {
+        let mut leaving = self.leaving();
+        tokio::select! {
+            () = self.node.until(|| !self.node.refuses_requests()) => {}
+            _ = leaving.wait_for(|leaves| *leaves) => {}
+        }
+    }
+
     /// Cancels all open watches. Their frontends first tell each client where to resume.
     pub(super) fn end_watches(&self) {
         let dismissals = &self.lifecycle.dismissals;
@@ -82,6 +106,35 @@ impl Service {
     pub async fn next_dismissal(&self) {
         // The sender lives as long as the service.
         let _ = self.lifecycle.dismissals.began.subscribe().changed().await;
+    }
+}
+
+impl Guarded {
+    /// Runs a request that can be repeated. If the member refuses it because it is out of service, a
+    /// [patient](Guarded::is_patient) client's request runs again after the recovery.
+    pub(crate) async fn patiently<T, E, F>(&self, request: impl Fn() -> F) -> Result<T, WireError>
+    where
+        F: Future<Output = Result<T, E>>,
+        WireError: From<E>,
+    {
+        let deadline = Instant::now() + self.cluster.request_timeout;
+        loop {
+            let error = match request().await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => WireError::from(error),
+            };
+            let may_pass = error.api() == Some(ApiError::NoLeader)
+                && self.is_patient()
+                && self.is_ready()
+                && !*self.lifecycle.leaving.borrow();
+            if !may_pass
+                || Box::pin(timeout_at(deadline.into(), self.recovery()))
+                    .await
+                    .is_err()
+            {
+                return Err(error);
+            }
+        }
     }
 }
 

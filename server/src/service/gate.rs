@@ -13,12 +13,16 @@ use std::sync::{Arc, OnceLock};
 use futures_util::FutureExt;
 use futures_util::future::Either;
 use parking_lot::Mutex;
-use varve_protocol::{AuthenticateRequest, AuthenticateResponse, Request, WireError};
+use varve_protocol::{
+    AuthenticateRequest, AuthenticateResponse, LeaseKeepAliveResponse, Request, WireError,
+};
 use varve_raft::{ReadView, Stages};
-use varve_types::Command;
+use varve_types::{ApiError, Command};
 
 use super::credentials::PasswordCheck;
-use super::{BatchedWrite, Credentials, GivesUp, Guarded, Needs, Service, Session, WriteOutcome};
+use super::{
+    Answer, BatchedWrite, Credentials, GivesUp, Guarded, Needs, Service, Session, WriteOutcome,
+};
 use crate::login::caller_without_password;
 use crate::telemetry::audit::{Origin, Pending};
 use crate::telemetry::metrics::{Call, Method, add};
@@ -171,7 +175,7 @@ impl Gate {
             // permanently if it is refused for lack of a leader.
             Box::pin(service.ready()).await;
         } else if service.must_confirm(similar) {
-            Box::pin(service.confirm_rights()).await?;
+            Box::pin(service.patiently(|| service.confirm_rights())).await?;
         }
         let is_local = matches!(similar, Request::Range(range) if range.serializable);
         if let Some(refusal) = service.refusal(similar.opcode(), &[u8::from(is_local)]) {
@@ -179,6 +183,15 @@ impl Gate {
         }
         service.permit(needs).await?;
         Ok(service)
+    }
+
+    /// Renews leases. Over gRPC, an isolated member fails the stream at once, because the client then
+    /// opens it at another member before its leases expire.
+    pub(crate) async fn renew(&self, ids: &[i64]) -> Answer<Vec<LeaseKeepAliveResponse>> {
+        if self.is_grpc {
+            return self.service.renew(ids).await;
+        }
+        self.service.patiently(|| self.service.renew(ids)).await
     }
 
     /// Executes an admitted write, batched with the other writes of its connection. The command is
@@ -237,7 +250,10 @@ impl Gate {
     ) -> Result<(&Guarded, ReadView), WireError> {
         let service = self.admit(request).await?;
         let read = match &self.session {
-            Some(session) if !serializable => session.view(service).await?,
+            Some(session) if !serializable => match session.view(service).await {
+                Err(ApiError::NoLeader) => service.newest_view(false).await?,
+                read => read?,
+            },
             _ => service.newest_view(serializable).await?,
         };
         let auth = service.auth();
@@ -252,7 +268,7 @@ impl Gate {
         login: &AuthenticateRequest,
     ) -> Result<(Guarded, AuthenticateResponse), WireError> {
         let service = self.admit(&Request::Authenticate(login.clone())).await?;
-        let (caller, reply) = service.authenticate(login).await?;
+        let (caller, reply) = service.patiently(|| service.authenticate(login)).await?;
         let user = service.for_user(caller);
         if let Some(pending) = &mut *self.pending.lock() {
             pending.set_origin(user.origin());

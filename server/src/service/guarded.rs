@@ -38,9 +38,18 @@ struct GuardedClient {
     /// The client's identity in the legacy encoding, if it logged in with a token. It is prepended to the
     /// client's Raft proposals while the cluster version is below 5.
     former_command: Option<Vec<u8>>,
-    /// The id of the client's connection, for fair scheduling among connections under overload.
-    connection: u64,
+    connection: ClientLink,
     origin: Arc<Origin>,
+}
+
+/// The properties of a client's connection.
+#[derive(Clone, Copy, Default)]
+struct ClientLink {
+    /// Identifies the connection for fair scheduling under overload.
+    id: u64,
+    /// Whether the client takes an error as final, as those of etcd do. Its requests then wait while
+    /// this member is out of service.
+    is_patient: bool,
 }
 
 impl Deref for Guarded {
@@ -55,7 +64,7 @@ impl Guarded {
     fn new(
         service: &Arc<Service>,
         caller: Option<Caller>,
-        connection: u64,
+        connection: ClientLink,
         mut origin: Origin,
     ) -> Self {
         if let Some(caller) = &caller {
@@ -75,18 +84,28 @@ impl Guarded {
 
     /// Returns the handle for the node's own tasks.
     pub(crate) fn for_node(service: &Arc<Service>) -> Self {
-        Self::new(service, None, 0, Origin::default())
+        Self::new(service, None, ClientLink::default(), Origin::default())
     }
 
     /// Returns the handle for a new connection, whose client is the user in its certificate.
     pub(crate) fn for_peer(service: &Arc<Service>, peer: &Peer) -> Self {
+        Self::for_link(service, peer, true)
+    }
+
+    /// Like [`Guarded::for_peer`], for a client that repeats a refused request at another member.
+    pub(crate) fn for_retrying_peer(service: &Arc<Service>, peer: &Peer) -> Self {
+        Self::for_link(service, peer, false)
+    }
+
+    fn for_link(service: &Arc<Service>, peer: &Peer, is_patient: bool) -> Self {
         let origin = Origin {
             user: String::new(),
             certificate: peer.certificate_user.clone().unwrap_or_default(),
             address: peer.address.clone(),
         };
         let caller = caller_without_password(peer.certificate_user.as_deref());
-        Self::new(service, Some(caller), random_id() as u64, origin)
+        let id = random_id() as u64;
+        Self::new(service, Some(caller), ClientLink { id, is_patient }, origin)
     }
 
     /// Returns the handle for another user on the same connection.
@@ -102,6 +121,12 @@ impl Guarded {
     /// Returns whether `other` is a clone of this handle.
     pub(super) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// Returns whether this client's requests wait while the member is out of service. A full disk
+    /// does not pass by itself, so nobody waits for it.
+    pub(super) fn is_patient(&self) -> bool {
+        self.0.connection.is_patient && !self.node.lacks_space()
     }
 
     pub(crate) fn service(&self) -> &Arc<Service> {
@@ -139,8 +164,11 @@ impl Guarded {
             responder,
         };
         match self.0.caller {
-            Some(_) => self.node.propose_for(self.0.connection, proposal),
-            None => self.node.propose(proposal),
+            Some(_) if !self.node.refuses_requests() || self.is_patient() => {
+                self.node.propose_for(self.0.connection.id, proposal);
+            }
+            // A member that is out of service refuses this at once.
+            _ => self.node.propose(proposal),
         }
     }
 

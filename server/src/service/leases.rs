@@ -110,7 +110,11 @@ impl Guarded {
         } else {
             self.read_short(&needed, |_| Ok(Vec::new())).await?
         };
-        let time = self.lease_times(vec![id]).await?.pop().unwrap_or_default();
+        let time = self
+            .patiently(|| self.lease_times(vec![id]))
+            .await?
+            .pop()
+            .unwrap_or_default();
         let (ttl, keys) = match time.ttl {
             0 => (-1, Vec::new()),
             _ => ((time.millis_left / 1000) as i64, keys),

@@ -58,6 +58,8 @@ pub struct HttpSettings {
 pub struct Lifecycle {
     /// Set once this member has caught up with a leader.
     pub(crate) ready: SetOnce<()>,
+    /// Set once a quorum has worked without telling its features, as behind a proxy that passes only Raft.
+    pub(crate) cannot_agree: SetOnce<()>,
     /// Turns true when this member is about to stop serving, so that connections send their clients to other
     /// members.
     pub(crate) leaving: watch::Sender<bool>,
@@ -108,6 +110,7 @@ impl Lifecycle {
     ) -> Self {
         Self {
             ready: SetOnce::new(),
+            cannot_agree: SetOnce::new(),
             leaving: watch::Sender::new(false),
             draining: AtomicBool::new(false),
             dismissals: Dismissals::default(),

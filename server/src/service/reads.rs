@@ -24,7 +24,9 @@ impl Service {
         add(&self.metrics.read_batches, 1);
         self.node.read(responder);
     }
+}
 
+impl Guarded {
     /// Returns a view. Unless `serializable` is set, it contains every write that any member
     /// acknowledged before this call.
     pub(crate) async fn newest_view(&self, serializable: bool) -> Result<ReadView, WireError> {
@@ -33,12 +35,11 @@ impl Service {
             let term = self.term();
             return Ok(ReadView { view, term });
         }
-        Ok(ask(|responder| self.node.read(responder)).await?)
+        self.patiently(|| ask(|responder| self.node.read(responder)))
+            .await
     }
-}
 
-impl Guarded {
-    /// Returns a view as [`Service::newest_view`]. Fails if the client may not read it, or if this member
+    /// Returns a view as [`Guarded::newest_view`]. Fails if the client may not read it, or if this member
     /// serves no data.
     pub(crate) async fn read(
         &self,

@@ -36,10 +36,7 @@ impl Guarded {
     /// Changes users or roles. The Raft log receives hashes instead of passwords.
     pub(crate) async fn change_auth(&self, mut change: AuthChange) -> Answer<Empty> {
         match &mut change {
-            AuthChange::Enable { secret } => {
-                self.await_first_agreement().await;
-                *secret = new_token_key()?;
-            }
+            AuthChange::Enable { secret } => *secret = new_token_key()?,
             // An empty password is not hashed. Such a user can authenticate only by certificate.
             AuthChange::AddUser { password, .. } | AuthChange::ChangePassword { password, .. }
                 if !password.is_empty() =>
@@ -64,6 +61,7 @@ impl Guarded {
         {
             return Err(super::too_long("key", MAX_LONG_KEY_BYTES));
         }
+        self.await_first_agreement().await?;
         let ends_tokens =
             matches!(&change, AuthChange::ChangePassword { name, .. } if name == ROOT);
         let change = Command::Auth(change);
@@ -89,6 +87,8 @@ impl Guarded {
         request: Request<'_>,
         answer: impl FnOnce(&Auth) -> Result<T, ApiError>,
     ) -> Answer<T> {
+        // A role can hold the cluster version, and its reader must not see the version of the founding.
+        self.await_first_agreement().await?;
         (self.read_short(&request, |_| Ok(answer(&self.node.auth())?))).await
     }
 

@@ -46,15 +46,26 @@ async fn an_isolated_member_fails_requests_at_their_timeout_or_at_once_with_the_
     // The member answers once the request timeout has passed.
     for stream in waiting {
         let answer = Answer::after(stream);
-        assert!(answer.status >= 500 && answer.body().contains("no leader"));
+        assert!(answer.status >= 500);
+        let body = answer.body();
+        assert!(
+            body.contains("no leader") || body.contains("timed out"),
+            "{body}"
+        );
     }
 
-    // The isolated member does not execute a held write once it is reconnected, because the client
-    // may have left.
+    // Once the member is reconnected, it executes only the requests whose clients still wait.
     let long = format!(r#"{{"key":"YQ==","value":"{}"}}"#, "A".repeat(100_000));
     let mut held = begin(port, "POST", "/v3/kv/put", &long);
     assert!(is_silent(&mut held));
+    drop(held);
+    let mut waiting = [
+        begin(port, "POST", "/v3/kv/put", r#"{"key":"Yg=="}"#),
+        begin(port, "POST", "/v3/kv/range", r#"{"key":"YQ=="}"#),
+    ];
+    assert!(waiting.iter_mut().all(is_silent));
     network.set_isolated(lone, false);
+    assert_eq!(waiting.map(|it| Answer::after(it).status), [200, 200]);
     network.cluster.wait_healthy();
     assert_eq!(get(&network.member(lone).client(), "a").await, None);
 }

@@ -138,6 +138,7 @@ async fn members_left_out_by_force_new_cluster_keep_their_data_and_refuse_writes
     for index in [1, 2] {
         let health = || cluster.members[index].get("/health").1;
         wait_until("it hears of its removal", || health().contains(DOUBT));
+        assert!(cluster.members[index].get("/livez").0.contains(" 503 "));
         let port = cluster.members[index].client_port;
         let write = begin(port, "PUT", "/v2/keys/this?value=cluster", "");
         assert_eq!(rest_of(write), "");

@@ -87,6 +87,9 @@ async fn a_watch_resumes_on_a_member_that_has_compacted_since_the_partition() {
         network.id(lone).await
     );
     network.member(other).wait_for_metric(&heard, 200.0..);
+    // Those bytes may have been votes.
+    let more = network.member(other).metric(&heard) + 1.0;
+    network.member(other).wait_for_metric(&heard, more..);
     let endpoints = [lone, other].map(|index| network.member(index).endpoint());
     let mut watch = open_watch(&client(&endpoints), "quiet").await;
     let writer = network.member(other).client();

@@ -40,10 +40,13 @@ pub(super) enum HarmKind {
     ProbeFailed,
     LeaderChanged,
     WritesPaused,
+    /// A put of a [patient](super::patient) client has failed.
+    WriteFailed,
+    ReadFailed,
 }
 
 /// The kinds of disruption that the result table counts, each with the label of its row.
-const COUNTED_ROWS: [(HarmKind, &str); 13] = [
+const COUNTED_ROWS: [(HarmKind, &str); 15] = [
     (HarmKind::ClientExited, "clients that exited"),
     (HarmKind::KeepAliveExited, "keep-alives that gave up"),
     (HarmKind::LeaseLost, "leases lost"),
@@ -57,6 +60,8 @@ const COUNTED_ROWS: [(HarmKind, &str); 13] = [
     (HarmKind::ProbeFailed, "failed probes"),
     (HarmKind::LeaderChanged, "changes of the leader"),
     (HarmKind::WritesPaused, "pauses of writes over 1 s"),
+    (HarmKind::WriteFailed, "failed writes of patient clients"),
+    (HarmKind::ReadFailed, "failed reads of patient clients"),
 ];
 
 #[derive(Serialize)]
@@ -157,7 +162,18 @@ impl Journal {
         client: &str,
         detail: impl Display,
     ) {
-        let faults = self.faults.borrow();
+        self.note_after(self.fault_count(), kind, count, client, detail);
+    }
+
+    fn note_after(
+        &self,
+        fault: usize,
+        kind: HarmKind,
+        count: u64,
+        client: &str,
+        detail: impl Display,
+    ) {
+        let faults = &self.faults.borrow()[..fault];
         let cause = faults
             .last()
             .map_or("before the first fault".into(), |last| {
@@ -173,6 +189,40 @@ impl Journal {
             detail: detail.to_string(),
             after_fault: faults.len(),
         });
+    }
+
+    /// Returns the number of the last fault that has begun.
+    pub(super) fn fault_count(&self) -> usize {
+        self.faults.borrow().len()
+    }
+
+    /// Counts a failed call that began after this `fault`. Prints only the first of equal failures.
+    pub(super) fn note_failed_call(
+        &self,
+        kind: HarmKind,
+        fault: usize,
+        client: &str,
+        error: String,
+    ) {
+        let is_equal = |it: &&mut HarmRecord| {
+            (it.kind, it.after_fault) == (kind, fault) && it.client == client && it.detail == error
+        };
+        if let Some(harm) = self.harms.borrow_mut().iter_mut().rfind(is_equal) {
+            harm.count += 1;
+            return;
+        }
+        self.note_after(fault, kind, 1, client, error);
+    }
+
+    /// Returns the failed writes and reads of the patient clients after one fault.
+    fn failed_calls(&self, fault: usize) -> [u64; 2] {
+        let harms = self.harms.borrow();
+        [HarmKind::WriteFailed, HarmKind::ReadFailed].map(|kind| {
+            let failed = harms
+                .iter()
+                .filter(|it| (it.kind, it.after_fault) == (kind, fault));
+            failed.map(|it| it.count).sum()
+        })
     }
 
     pub(super) fn note_pause(&self, pause: Duration) {
@@ -265,7 +315,6 @@ pub(super) fn plot(journals: &[Journal], caption: &str) -> Plot {
 /// Returns, for each Varve run, the table rows in which it is worse than the first etcd run, if
 /// there is an etcd run.
 pub(super) fn worse_rows(journals: &[Journal]) -> Vec<(&'static str, Vec<&'static str>)> {
-    let is_etcd = |journal: &&Journal| journal.program.target == TargetKind::Etcd;
     let Some(etcd) = journals.iter().find(is_etcd).map(Journal::figures) else {
         return Vec::new();
     };
@@ -279,6 +328,33 @@ pub(super) fn worse_rows(journals: &[Journal]) -> Vec<(&'static str, Vec<&'stati
         .filter(|it| !is_etcd(it))
         .map(compare)
         .collect()
+}
+
+/// Returns a line for each fault in which a Varve run failed more writes or more reads of the patient
+/// clients than the first etcd run.
+pub(super) fn worse_faults(journals: &[Journal]) -> Vec<String> {
+    let Some(etcd) = journals.iter().find(is_etcd) else {
+        return Vec::new();
+    };
+    let mut lines = Vec::new();
+    for varve in journals.iter().filter(|it| !is_etcd(it)) {
+        for FaultRecord { number, fault, .. } in &*varve.faults.borrow() {
+            let [writes, reads] = varve.failed_calls(*number);
+            let [etcd_writes, etcd_reads] = etcd.failed_calls(*number);
+            if writes > etcd_writes || reads > etcd_reads {
+                lines.push(format!(
+                    "fault {number}, {fault}: {} failed {writes} writes and {reads} reads, etcd \
+                     {etcd_writes} and {etcd_reads}",
+                    varve.program.name
+                ));
+            }
+        }
+    }
+    lines
+}
+
+fn is_etcd(journal: &&Journal) -> bool {
+    journal.program.target == TargetKind::Etcd
 }
 
 #[cfg(test)]
@@ -300,6 +376,20 @@ mod tests {
         let json = journal.to_json();
         assert_eq!(json["harms"][0]["after_fault"], json["faults"][0]["number"]);
         assert_eq!(json["figures"]["events missed"], 3.0);
+    }
+
+    #[test]
+    fn failed_calls_are_compared_by_the_fault_in_which_they_began() {
+        let journals = [TargetKind::Etcd, TargetKind::VarveEtcd].map(journal);
+        for (journal, faults) in journals.iter().zip([[1, 2, 2], [1, 1, 2]]) {
+            journal.note_fault("drop:all:1s", String::new());
+            journal.note_fault("kill:all:1s", String::new());
+            for fault in faults {
+                journal.note_failed_call(HarmKind::WriteFailed, fault, "", String::new());
+            }
+        }
+        let line = "fault 1, drop:all:1s: varve-etcd failed 2 writes and 0 reads, etcd 1 and 0";
+        assert_eq!(worse_faults(&journals), [line]);
     }
 
     #[test]

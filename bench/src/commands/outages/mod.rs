@@ -2,7 +2,7 @@
 //!
 //! [`schedule`] plans the faults, and [`nemesis`] injects them. The clients share a [`scene`]:
 //! [`bystanders`] are processes of `etcdctl`, whose [`events`] are checked, and [`holders`],
-//! [`http_locks`], [`probes`] and [`writers`] make their own calls. All report to a [`journal`],
+//! [`http_locks`], [`patient`], [`probes`] and [`writers`] make their own calls. All report to a [`journal`],
 //! which makes the table.
 
 mod bystanders;
@@ -11,6 +11,7 @@ mod holders;
 mod http_locks;
 mod journal;
 mod nemesis;
+mod patient;
 mod probes;
 mod scene;
 mod schedule;
@@ -28,6 +29,7 @@ use futures_util::{FutureExt, StreamExt};
 use serde_json::json;
 use tokio::time::sleep;
 use varve_harness::interrupt::unless_interrupted;
+use varve_harness::member::node_name;
 use varve_harness::{Error, Result};
 
 use self::bystanders::Bystander;
@@ -58,12 +60,18 @@ pub(crate) struct OutagesArgs {
     /// Chooses the targets and the lengths of the faults.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// The faults, which come in turn, each as KIND, KIND:TARGET or KIND:TARGET:LENGTH.
+    /// The faults, which come in turn, each as KIND, KIND:TARGET, KIND:TARGET:LENGTH or
+    /// KIND:TARGET:LENGTH:REPEATS.
     ///
-    /// The kinds are drop, reject, reset, dead, narrow, reset-restart, catch-up, crawl, restarts and
-    /// full-disk, which needs root. The targets are leader, follower, link and all.
+    /// The kinds are drop, reject, reset, dead, narrow, reset-restart, catch-up, crawl, restarts,
+    /// disk-pause, pause, kill and full-disk, which needs root. The targets are leader, follower, link and all.
     #[arg(long, value_delimiter = ',', default_value = DEFAULT_FAULTS)]
     faults: Vec<FaultPattern>,
+    /// Inject this many random faults instead: of links, disks or processes, at one member or all, for
+    /// 0.3 to 10 s, once or repeated.
+    #[arg(long, value_name = "COUNT", conflicts_with_all = ["faults", "duration"])]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    draw: Option<u32>,
     /// Compact only before each fault, so that no watch falls behind a compaction during one.
     #[arg(long)]
     calm_compactions: bool,
@@ -82,7 +90,10 @@ pub(crate) async fn run(args: &OutagesArgs) -> Result<bool> {
     require(args.duration <= MAX_JOB_TIME, "--duration is at most 24h")?;
     let programs = args.spawn.find_with_grpc(&args.systems)?;
     let etcdctl = bystanders::etcdctl_version(&args.etcdctl)?;
-    let mut faults = schedule::plan(&args.faults, args.seed, args.duration);
+    let mut faults = match args.draw {
+        Some(count) => schedule::drawn(count, args.seed),
+        None => schedule::plan(&args.faults, args.seed, args.duration),
+    };
     let fills_disk = |fault: &PlannedFault| fault.kind == FaultKind::FullDisk;
     if !rustix::process::geteuid().is_root() && faults.iter().any(fills_disk) {
         println!("not available: full-disk (needs root)");
@@ -91,12 +102,14 @@ pub(crate) async fn run(args: &OutagesArgs) -> Result<bool> {
     let parameters = json!({
         "seed": args.seed,
         "seconds": args.duration.as_secs_f64(),
+        "draw": args.draw,
         "calm_compactions": args.calm_compactions,
         "etcdctl": etcdctl,
     });
     let mut runner = Runner::new(Some(&args.spawn), &args.output, parameters)?;
     runner.spawn.can_cut_links = true;
     runner.spawn.can_fill_disks = faults.iter().any(fills_disk);
+    runner.spawn.can_slow_disks = faults.iter().any(|it| it.kind == FaultKind::DiskPause);
     runner.spawn.serves_v2 = true;
     println!("{} faults from seed {}; {etcdctl}", faults.len(), args.seed);
     let mut journals = Vec::new();
@@ -172,7 +185,7 @@ async fn endure(
     ended
 }
 
-/// Runs all clients. Returns only if `etcdctl` cannot be started.
+/// Runs all clients. Returns only if one cannot be started.
 async fn run_clients(
     args: &OutagesArgs,
     scene: &Scene<'_>,
@@ -180,6 +193,10 @@ async fn run_clients(
     writer: &SteadyWriter,
 ) -> Result<Infallible> {
     let newest_term = Cell::new(0);
+    let mut patients = vec![(scene::connect(&scene.endpoints).await?, "all".to_owned())];
+    for (member, endpoint) in scene.endpoints.chunks(1).enumerate() {
+        patients.push((scene::connect(endpoint).await?, node_name(member)));
+    }
     let mut own: Vec<LocalBoxFuture<'_, Infallible>> = vec![Box::pin(writer.run(scene))];
     for member in MEMBERS {
         own.push(Box::pin(writers::write_and_read_back(scene, member)));
@@ -188,6 +205,13 @@ async fn run_clients(
             scene,
             member,
             &newest_term,
+        )));
+    }
+    for (client, at) in &patients {
+        own.push(Box::pin(patient::write_and_read(
+            scene,
+            client,
+            format!("patient client at {at}"),
         )));
     }
     for holder in Holder::all() {
@@ -234,6 +258,10 @@ fn publish(journals: &[Journal], runner: &mut Runner) -> Result<()> {
             println!("\n{store} is worse than etcd in: {}.", rows.join("; "));
         }
         runner.keep("worse_than_etcd", json!({ "store": store, "rows": rows }))?;
+    }
+    for line in journal::worse_faults(journals) {
+        println!("{line}");
+        runner.keep("worse_faults", json!(line))?;
     }
     Ok(())
 }
@@ -287,6 +315,8 @@ mod tests {
             // A write in flight has an unknown outcome, and no lock is guaranteed to survive a lost
             // quorum.
             "http-error" => true,
+            // Only a link that loses data, or an outage beyond the request timeout, fails a call.
+            "write-failed" | "read-failed" => harm["after_fault"] != 1 || harm["count"] == 1,
             "http-lock-lost" => harm["after_fault"] == args.faults.len(),
             _ => false,
         };

@@ -17,8 +17,9 @@ use crate::drivers::etcd::{self, DELETE_RANGE, RANGE, framed};
 use crate::drivers::leader::await_leader;
 use crate::random::Random;
 use crate::tuning::{
-    BALLAST_INTERVAL, CALM_TIME, HEALTH_TIMEOUT, HOLD_BEFORE_RESTART, OUTAGE_CHORE_TIMEOUT,
-    OUTAGE_POLL_INTERVAL, PROBE_TIMEOUT, QUIET_PUT_INTERVAL, WATCH_RECOVERY_TIMEOUT,
+    BALLAST_INTERVAL, CALM_TIME, DISK_PAUSE_STEP, FAULT_REPEAT_PAUSE, HEALTH_TIMEOUT,
+    HOLD_BEFORE_RESTART, OUTAGE_CHORE_TIMEOUT, OUTAGE_POLL_INTERVAL, PROBE_TIMEOUT,
+    QUIET_PUT_INTERVAL, WATCH_RECOVERY_TIMEOUT,
 };
 
 /// The rate of each direction of a throttled link: 16 Mbit/s.
@@ -61,9 +62,29 @@ impl Nemesis<'_> {
         self.scene
             .journal
             .note_fault(fault, describe(links, leader));
+        for repeat in 0..fault.repeats {
+            if repeat > 0 {
+                sleep(FAULT_REPEAT_PAUSE).await;
+            }
+            self.inflict_once(fault, leader, follower).await?;
+        }
+        Ok(())
+    }
+
+    async fn inflict_once(
+        &mut self,
+        fault: &PlannedFault,
+        leader: usize,
+        follower: usize,
+    ) -> Result<()> {
+        let links = &links_of(fault.target, leader, follower);
         let member = match fault.target {
             FaultTarget::Leader => leader,
             _ => follower,
+        };
+        let members = match fault.target {
+            FaultTarget::All => &MEMBERS[..],
+            _ => &[member],
         };
         match fault.kind {
             FaultKind::Drop => self.drop_data(links, fault.length).await,
@@ -75,6 +96,9 @@ impl Nemesis<'_> {
             FaultKind::CatchUp => self.catch_up(links, follower, fault.length).await?,
             FaultKind::Crawl => self.crawl(member, fault.length).await?,
             FaultKind::FullDisk => self.fill_disk(member, fault.length).await?,
+            FaultKind::DiskPause => self.pause_disks(members, fault.length).await,
+            FaultKind::Pause => self.pause(members, fault.length).await,
+            FaultKind::Kill => self.kill(members, fault.length).await?,
             FaultKind::Restarts => self.restart_all(fault.length).await?,
         }
         Ok(())
@@ -137,13 +161,41 @@ impl Nemesis<'_> {
     /// etcd exits on a full disk.
     async fn fill_disk(&mut self, member: usize, length: Duration) -> Result<()> {
         let failed = |what| Error::failed(node_name(member), what);
-        self.scene.stopped.set(Some(member));
+        self.scene.stopped.replace(vec![member]);
         self.cluster.small_disk(member).fill().map_err(failed)?;
         self.put_ballast_for((member + 1) % MEMBERS.len(), length)
             .await;
         self.cluster.small_disk(member).empty().map_err(failed)?;
         self.delete_ballast().await?;
         self.cluster.revive(member)
+    }
+
+    /// Lets each sync that begins within `length` last until the end of that time.
+    async fn pause_disks(&self, members: &[usize], length: Duration) {
+        let end = Instant::now() + length;
+        while let Some(left) = end.checked_duration_since(Instant::now()) {
+            members
+                .iter()
+                .for_each(|it| self.cluster.set_sync_time(*it, left));
+            sleep(DISK_PAUSE_STEP).await;
+        }
+        members
+            .iter()
+            .for_each(|it| self.cluster.reset_sync_time(*it));
+    }
+
+    async fn pause(&self, members: &[usize], length: Duration) {
+        self.scene.stopped.replace(members.to_vec());
+        members.iter().for_each(|it| self.cluster.pause(*it));
+        sleep(length).await;
+        members.iter().for_each(|it| self.cluster.resume(*it));
+    }
+
+    async fn kill(&mut self, members: &[usize], length: Duration) -> Result<()> {
+        self.scene.stopped.replace(members.to_vec());
+        members.iter().for_each(|it| self.cluster.signal_kill(*it));
+        sleep(length).await;
+        members.iter().try_for_each(|it| self.cluster.restart(*it))
     }
 
     async fn restart_all(&mut self, pause: Duration) -> Result<()> {
@@ -205,7 +257,7 @@ impl Nemesis<'_> {
         self.scene
             .journal
             .print(format_args!("  stopping {}", node_name(member)));
-        self.scene.stopped.set(Some(member));
+        self.scene.stopped.replace(vec![member]);
         self.cluster.stop(member).await;
     }
 
@@ -271,7 +323,7 @@ impl Nemesis<'_> {
         self.scene.is_calm.set(true);
         self.await_watches().await?;
         sleep(CALM_TIME).await;
-        self.scene.stopped.set(None);
+        self.scene.stopped.take();
         Ok(())
     }
 

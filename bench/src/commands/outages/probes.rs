@@ -22,7 +22,7 @@ const SERVING: u32 = 1;
 /// fault has stopped the member, its failures are ignored until it has passed both probes again, as
 /// with a startup probe of Kubernetes.
 pub(super) async fn probe(scene: &Scene<'_>, member: usize) -> Infallible {
-    let is_stopped = || scene.stopped.get() == Some(member);
+    let is_stopped = || scene.stopped.borrow().contains(&member);
     let mut has_been_down = false;
     loop {
         let began = Instant::now();

@@ -1,6 +1,6 @@
 //! The state that the faults and the clients of one run share, and the calls that several of them make.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,14 +33,14 @@ pub(super) struct Scene<'a> {
     pub(super) anywhere: Balancer,
     /// Whether the run is between two faults: the last one has ended, and all members have recovered.
     pub(super) is_calm: Cell<bool>,
-    /// The index of the member that the current fault has stopped, if any. It stays set after the restart, so
+    /// The members that the current fault has stopped. They stay listed after the restart, so
     /// that health probes treat the downtime as planned.
-    pub(super) stopped: Cell<Option<usize>>,
+    pub(super) stopped: RefCell<Vec<usize>>,
 }
 
 /// Returns a client that retries a call which a GOAWAY has marked as unprocessed, as gRPC clients
 /// do.
-async fn connect(endpoints: &[String]) -> Result<Balancer> {
+pub(super) async fn connect(endpoints: &[String]) -> Result<Balancer> {
     let mut client = Balancer::connect(endpoints).await?;
     client.repeats = Repeats::Refused;
     Ok(client)
@@ -58,7 +58,7 @@ impl<'a> Scene<'a> {
             anywhere: connect(&endpoints).await?,
             endpoints,
             is_calm: Cell::new(true),
-            stopped: Cell::new(None),
+            stopped: RefCell::default(),
         })
     }
 

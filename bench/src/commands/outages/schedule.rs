@@ -12,8 +12,8 @@ use itertools::Itertools;
 
 use crate::random::Random;
 use crate::tuning::{
-    CALM_TIME, DEGRADED_TIME, FAULT_LENGTHS, NARROW_CATCH_UP_LIMIT, RESET_HOLDS, RESTART_DELAYS,
-    ROLLING_RESTART_PAUSE,
+    CALM_TIME, DEGRADED_TIME, DRAWN_FAULT_TENTHS, FAULT_LENGTHS, NARROW_CATCH_UP_LIMIT,
+    RESET_HOLDS, RESTART_DELAYS, ROLLING_RESTART_PAUSE,
 };
 use crate::usage::{name_of, some_time};
 
@@ -44,12 +44,27 @@ pub(super) enum FaultKind {
     FullDisk,
     /// One member after the other is restarted, with the fault's length between them.
     Restarts,
+    /// No sync of a disk completes.
+    DiskPause,
+    /// SIGSTOP, and later SIGCONT.
+    Pause,
+    /// SIGKILL, and later a restart.
+    Kill,
 }
+
+/// The kinds from which `--draw` chooses: those of links, of disks and of processes.
+const DRAWN_KINDS: [FaultKind; 8] = {
+    use FaultKind::*;
+    [Drop, Drop, Reject, Dead, DiskPause, DiskPause, Pause, Kill]
+};
+/// The numbers of repeats from which `--draw` chooses.
+const DRAWN_REPEATS: [u32; 3] = [1, 1, 3];
 
 impl FaultKind {
     fn lengths(self) -> &'static [Duration] {
         match self {
             Self::Drop | Self::Reject | Self::Dead | Self::Narrow => &FAULT_LENGTHS,
+            Self::DiskPause | Self::Pause | Self::Kill => &FAULT_LENGTHS,
             Self::Reset => &RESET_HOLDS,
             Self::ResetRestart => &RESTART_DELAYS,
             Self::CatchUp => &[NARROW_CATCH_UP_LIMIT],
@@ -63,6 +78,9 @@ impl FaultKind {
             Self::CatchUp => &[FaultTarget::Follower],
             Self::Crawl | Self::FullDisk => &[FaultTarget::Leader, FaultTarget::Follower],
             Self::Restarts => &[FaultTarget::All],
+            Self::DiskPause | Self::Pause | Self::Kill => {
+                &[FaultTarget::Leader, FaultTarget::Follower, FaultTarget::All]
+            }
             _ => FaultTarget::value_variants(),
         }
     }
@@ -77,23 +95,25 @@ pub(super) enum FaultTarget {
     Follower,
     /// The link between the leader and a follower.
     Link,
-    /// All three links.
+    /// All three links, or all members.
     All,
 }
 
-/// An element of `--faults`: `KIND[:TARGET[:LENGTH]]`. The seed chooses the missing parts.
+/// An element of `--faults`: `KIND[:TARGET[:LENGTH[:REPEATS]]]`. The seed chooses a missing target or
+/// length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FaultPattern {
     kind: FaultKind,
     target: Option<FaultTarget>,
     length: Option<Duration>,
+    repeats: u32,
 }
 
 impl FromStr for FaultPattern {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut parts = text.splitn(3, ':');
+        let mut parts = text.splitn(4, ':');
         let kind = choice(
             parts.next().unwrap_or_default(),
             FaultKind::value_variants(),
@@ -103,8 +123,16 @@ impl FromStr for FaultPattern {
             kind,
             target: target.transpose()?,
             length: parts.next().map(some_time).transpose()?,
+            repeats: parts.next().map_or(Ok(1), repeats)?,
         })
     }
+}
+
+fn repeats(text: &str) -> Result<u32, String> {
+    let count = text.parse().ok().filter(|count| (1..=1000).contains(count));
+    count.ok_or(format!(
+        "`{text}` is not a number of repeats from 1 to 1000"
+    ))
 }
 
 /// Returns the choice with this name, or an error that lists all valid names.
@@ -121,6 +149,7 @@ pub(super) struct PlannedFault {
     pub(super) kind: FaultKind,
     pub(super) target: FaultTarget,
     pub(super) length: Duration,
+    pub(super) repeats: u32,
     /// The follower that the fault affects, as its distance from the leader in the circular member list: 1 or
     /// 2.
     pub(super) follower_step: usize,
@@ -131,7 +160,11 @@ impl fmt::Display for PlannedFault {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = name_of(self.kind);
         let target = name_of(self.target);
-        write!(out, "{kind}:{target}:{}s", self.length.as_secs_f64())
+        write!(out, "{kind}:{target}:{}s", self.length.as_secs_f64())?;
+        if self.repeats > 1 {
+            write!(out, ":{}", self.repeats)?;
+        }
+        Ok(())
     }
 }
 
@@ -147,6 +180,7 @@ pub(super) fn plan(patterns: &[FaultPattern], seed: u64, duration: Duration) -> 
         kind,
         target,
         length,
+        repeats,
     } in patterns.iter().cycle()
     {
         if planned >= duration {
@@ -158,14 +192,40 @@ pub(super) fn plan(patterns: &[FaultPattern], seed: u64, duration: Duration) -> 
             kind,
             target: target.unwrap_or_else(|| draw(targets, kind.targets(), &mut random)),
             length: length.unwrap_or_else(|| draw(lengths, kind.lengths(), &mut random)),
+            repeats,
             follower_step: 1 + random.below(2) as usize,
         };
         planned = planned
-            .saturating_add(fault.length)
+            .saturating_add(fault.length.saturating_mul(repeats))
             .saturating_add(CALM_TIME);
         faults.push(fault);
     }
     faults
+}
+
+/// Returns `count` random faults. Their lengths are log-uniform.
+pub(super) fn drawn(count: u32, seed: u64) -> Vec<PlannedFault> {
+    let mut random = Random::new(seed);
+    let mut kinds = Vec::new();
+    let mut targets = BTreeMap::new();
+    let mut repeats = Vec::new();
+    let [least, most] = DRAWN_FAULT_TENTHS;
+    let fault = |_| {
+        let kind = draw(&mut kinds, &DRAWN_KINDS, &mut random);
+        let tenths = least * (most / least).powf(f64::from(random.below(101)) / 100.0);
+        PlannedFault {
+            kind,
+            target: draw(
+                targets.entry(kind).or_default(),
+                kind.targets(),
+                &mut random,
+            ),
+            length: Duration::from_millis(100 * tenths.round() as u64),
+            repeats: draw(&mut repeats, &DRAWN_REPEATS, &mut random),
+            follower_step: 1 + random.below(2) as usize,
+        }
+    };
+    (0..count).map(fault).collect()
 }
 
 /// Takes a random element out of `left`, which is refilled from `all` when it is empty. So each element
@@ -197,7 +257,8 @@ mod tests {
     #[test]
     fn the_default_schedule_covers_all_targets_and_durations_of_each_fault_kind() {
         let faults = planned(DEFAULT_FAULTS, 1, 1800);
-        for kind in FaultKind::value_variants() {
+        let kinds = FaultKind::value_variants().iter();
+        for kind in kinds.filter(|kind| **kind <= FaultKind::Restarts) {
             let of_kind = || faults.iter().filter(|fault| fault.kind == *kind);
             for target in kind.targets() {
                 assert!(of_kind().any(|it| it.target == *target), "{kind:?}");
@@ -227,10 +288,32 @@ mod tests {
     }
 
     #[test]
+    fn sixty_drawn_faults_cover_each_kind_and_target_and_can_be_repeated_by_name() {
+        let faults = drawn(60, 1);
+        assert_ne!(faults, drawn(60, 2));
+        for kind in DRAWN_KINDS {
+            for target in kind.targets() {
+                assert!(
+                    faults
+                        .iter()
+                        .any(|it| (it.kind, it.target) == (kind, *target))
+                );
+            }
+        }
+        assert_eq!(faults.iter().filter(|it| it.repeats == 3).count(), 20);
+        for fault in faults {
+            assert!((300..=10_000).contains(&fault.length.as_millis()));
+            let again = planned(&fault.to_string(), 1, 1)[0];
+            assert_eq!(again.to_string(), fault.to_string());
+        }
+    }
+
+    #[test]
     fn an_invalid_fault_pattern_is_rejected_with_the_reason() {
         for (text, error) in [
             ("flood", "`flood` is not one of: drop, reject"),
             ("catch-up:all", "`all` is not one of: follower"),
+            ("drop:all:1:0", "`0` is not a number of repeats"),
             ("drop:all:0", "must not be zero"),
         ] {
             assert!(text.parse::<FaultPattern>().unwrap_err().starts_with(error));

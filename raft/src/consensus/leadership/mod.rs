@@ -7,14 +7,13 @@
 //! 1. Leadership moves only through the policy, an election, or an operator's `move-leader`.
 //! 2. A reason that is not urgent must persist for a while. After a hand-over, a member waits for a
 //!    cooldown before it hands over again for such a reason. So leadership does not flap.
-//! 3. A leader whose log is stuck steps down if its first leadership transfer fails. A leader whose
+//! 3. A stalled leader whose log is stuck steps down if its first leadership transfer fails. A leader whose
 //!    store is stuck keeps leading until a transfer succeeds, because a healthy member may need its
 //!    log to catch up.
 //! 4. A leader that replicates no entry to a quorum for a request timeout steps down, if the other
 //!    voters form a quorum without it. It does not hand over, because its links may be too slow for
 //!    anything but heartbeats, so a request to transfer leadership would not get through.
 
-mod flapping;
 mod peers;
 mod policy;
 mod report;
@@ -29,11 +28,9 @@ use super::health::Health;
 use super::raft_node::RaftNode;
 use crate::membership::Member;
 use crate::tuning::{
-    CUT_LINK_PACE, DAMAGE_PACE, FLAPPING_PACE, HandOverPace, LEADERLESS_ELECTION_TENTHS,
-    MAX_APPLY_GAP, OFFER_ELECTION_TENTHS, PREFERENCE_PACE, REPORT_ELECTION_TENTHS,
-    WATCH_RESUME_PERIOD,
+    CUT_LINK_PACE, DAMAGE_PACE, HandOverPace, LEADERLESS_ELECTION_TENTHS, MAX_APPLY_GAP,
+    OFFER_ELECTION_TENTHS, PREFERENCE_PACE, REPORT_ELECTION_TENTHS, WATCH_RESUME_PERIOD,
 };
-use flapping::Flapping;
 use peers::Peers;
 use policy::{Candidate, Reason};
 use report::{Condition, Report};
@@ -42,7 +39,6 @@ use report::{Condition, Report};
 #[derive(Default)]
 pub(super) struct Leadership {
     peers: Peers,
-    flapping: Flapping,
     /// Whether damage was found in this member's files.
     pub(super) is_damaged: bool,
     /// Whether this member's disk is full, so that it is using its reserved space.
@@ -133,6 +129,18 @@ impl Leadership {
         self.are_others_a_quorum(raft, false)
     }
 
+    /// Returns whether other voters can serve clients while this member's disk is stuck. One is
+    /// enough as long as this member's log still counts for the quorum.
+    pub(super) fn do_others_work(&self, raft: &RaftNode, health: &Health) -> bool {
+        let works = |id: &u64| match self.peers.report(*id) {
+            Some(report) => raft.is_connected(*id) && report.condition != Condition::Stalled,
+            // Without reports, a follower hears only from its leader.
+            None => raft.is_connected(*id) || !raft.follows(Rule::Reports),
+        };
+        let working = raft.other_voters().filter(works).count();
+        2 * working > raft.membership.voters().count() || working > 0 && !health.is_log_stuck()
+    }
+
     /// Returns whether the other reachable voters that report good health form a quorum. Voters
     /// that have sent no health report count if `trusts_unknown` is set.
     fn are_others_a_quorum(&self, raft: &RaftNode, trusts_unknown: bool) -> bool {
@@ -151,7 +159,6 @@ impl Leadership {
         }
         if raft.is_leader() {
             self.watch_replication(raft);
-            self.flapping.watch(raft, self.do_others_serve(raft));
         } else {
             // Keep this timer current while not leading, because after a won election the next tick
             // may run before `leader_changed` resets it.
@@ -188,7 +195,7 @@ impl Leadership {
     fn act(&mut self, raft: &mut RaftNode, health: &Health) {
         let own = Report {
             condition: self.condition(raft, health),
-            links: self.steady_links(raft),
+            links: self.peers.links(raft),
             write_micros: health.write_micros(),
             priority: raft.settings.leader_priority,
             applied: raft.applied,
@@ -201,13 +208,8 @@ impl Leadership {
         }
     }
 
-    fn steady_links(&self, raft: &RaftNode) -> u8 {
-        let flaps = self.flapping.is_on(raft) && !is_on(Mutation::FlappingLeaderLeads);
-        self.peers.links(raft).saturating_sub(flaps.into())
-    }
-
     fn condition(&self, raft: &RaftNode, health: &Health) -> Condition {
-        if health.is_stalled() {
+        if health.is_stuck() {
             Condition::Stalled
         } else if raft.is_stepping_aside() {
             Condition::Leaves
@@ -222,9 +224,14 @@ impl Leadership {
     fn lead(&mut self, raft: &mut RaftNode, health: &Health, own: &Report) {
         let now = raft.tick;
         let offer_ticks = raft.settings.election_tenths(OFFER_ELECTION_TENTHS);
-        if health.is_log_stuck() && health.stalled_for(now) >= offer_ticks {
+        if health.is_log_stuck() && health.stalled_for() >= Some(offer_ticks) {
             tracing::warn!("stepping down, because this member's log takes no entries");
             return raft.step_down();
+        }
+        if health.is_stuck() && !health.is_stalled() && !raft.is_stepping_aside() {
+            // The others are no better off, so the time without progress does not count either.
+            self.replicated_at = now;
+            return;
         }
         if self.holds_others_up(raft) {
             tracing::warn!("stepping down, because this member's links get no entry to a quorum");
@@ -292,7 +299,6 @@ impl Leadership {
         let HandOverPace { wait, rest } = match reason {
             Reason::Stalled | Reason::Leaves => return true,
             Reason::Impaired => DAMAGE_PACE,
-            Reason::CutLink if self.flapping.is_on(raft) => FLAPPING_PACE,
             Reason::CutLink => CUT_LINK_PACE,
             Reason::SlowDisk | Reason::Priority => PREFERENCE_PACE,
         };

@@ -116,7 +116,7 @@ impl Reason {
             Self::Leaves => "this member stops or is being removed".to_owned(),
             Self::Impaired => "this member is damaged, or its disk is full".to_owned(),
             Self::CutLink => format!(
-                "it has steady links to {} other voters, and this member to {}",
+                "it has working links to {} other voters, and this member to {}",
                 other.links, leader.links
             ),
             Self::SlowDisk => format!(

@@ -379,27 +379,10 @@ impl Proposals {
         debug_assert_eq!(self.waiting_bytes, bytes());
     }
 
-    /// Refuses all proposals, because this member cannot get them committed. The error says for
-    /// each whether it may still take effect.
-    pub(crate) fn give_up(&mut self) {
-        let sent = self.sent();
-        self.end_all(|position| {
-            if position < sent {
-                ApiError::TimeoutLeaderFailure
-            } else {
-                ApiError::NoLeader
-            }
-        });
-    }
-
     /// Refuses all proposals with the same error.
     pub(crate) fn refuse_all(&mut self, error: ApiError) {
-        self.end_all(|_| error);
-    }
-
-    fn end_all(&mut self, error: impl Fn(usize) -> ApiError) {
         for position in 0..self.waiting.len() {
-            self.refuse_waiting(position, error(position));
+            self.refuse_waiting(position, error);
         }
         self.queued.clear();
         self.packed.clear();

@@ -41,7 +41,10 @@ pub(crate) struct Settings {
     pub(crate) read_retry_ticks: u64,
     /// Ticks without a completed log write after which the disk counts as stuck.
     pub(crate) disk_limit_ticks: u64,
+    /// The bytes from which the limits on entries in flight are derived.
     pub(crate) max_pending_bytes: usize,
+    /// Maximum bytes of this member's proposals, including those that wait for admission.
+    pub(crate) max_queued_bytes: usize,
     /// Maximum bytes of committed entries that may wait in memory to be applied. Further entries are queued
     /// by log position, and read back from disk.
     pub(crate) max_apply_bytes: usize,

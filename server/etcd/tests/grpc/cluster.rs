@@ -130,26 +130,30 @@ async fn a_client_with_one_endpoint_stays_connected_and_gets_the_no_leader_error
     member.wait_for_metric("varve_raft_isolated", 1.0..);
     // As gRPC does, the client retries a call that GOAWAY rejected, with the original deadline.
     let deadline = Instant::now() + PATIENCE;
-    let grpc = loop {
+    let ask = async |method| loop {
         let grpc = Grpc::to(member).await;
         let left = (deadline - Instant::now()).as_micros();
         assert!(left > 0, "the client is sent away each time");
         let timed = grpc.with("grpc-timeout", &format!("{left}u"));
-        let mut call = timed.start("Lease/LeaseLeases", ());
+        // Each of the methods accepts a message with only a key.
+        let request = PutRequest {
+            key: "a".into(),
+            ..PutRequest::default()
+        };
+        let mut call = timed.start(method, request);
         if let Ok(head) = (&mut call.head).await {
-            assert_eq!(head.headers()["grpc-message"], "etcdserver: no leader");
-            break grpc;
+            break (head.headers()["grpc-message"].clone(), grpc);
         }
     };
+    let ((read, grpc), (write, _)) = tokio::join!(ask("KV/Range"), ask("KV/Put"));
+    assert_eq!(read, "etcdserver: no leader");
+    assert_eq!(write, "etcdserver: request timed out");
     let stale = RangeRequest {
         serializable: true,
         ..everything()
     };
     let found: RangeResponse = grpc.call("KV/Range", stale).await.unwrap();
     assert_eq!(found.kvs.len(), 1);
-    let no_leader = (14, "etcdserver: no leader".to_owned());
-    assert_eq!(grpc.all().await.unwrap_err(), no_leader);
-    assert_eq!(grpc.put("a", "2").await, Err(no_leader));
     let health = grpc.call::<HealthResponse>("grpc.health.v1.Health/Check", ());
     assert_eq!(health.await.unwrap().status, 1);
 }
@@ -233,7 +237,12 @@ async fn an_isolated_member_sends_goaway_so_that_clients_retry_their_calls_at_an
         sleep(Duration::from_millis(100)).await;
         send_call(&mut socket, 1, "Maintenance/Status", KEY).await;
         send_call(&mut socket, 3, method, KEY).await;
-        assert_eq!(last_stream(&mut socket).await, 1, "{method}");
+        // While the isolation is young, a first GOAWAY only steers later calls away.
+        let last = match last_stream(&mut socket).await {
+            u8::MAX => last_stream(&mut socket).await,
+            last => last,
+        };
+        assert_eq!(last, 1, "{method}");
     }
     // A client without other members is still served for calls that need no leader.
     assert_eq!(next_frame(&mut greet(member).await).await, SETTINGS);

@@ -71,7 +71,7 @@ impl Connection {
         certificate_user: Option<String>,
     ) -> Self {
         Self {
-            service: Guarded::for_peer(service, &Peer::of(&stream, certificate_user)),
+            service: Guarded::for_retrying_peer(service, &Peer::of(&stream, certificate_user)),
             token: None,
             stream,
             slot,

@@ -9,9 +9,8 @@
 //! | stops, or is out of service while a quorum of the others works | closes the connection |
 //! | is out of service otherwise | stays silent. It closes the connection once it is back in service or a quorum of the others works, and sends the error if the request times out first |
 //!
-//! The member queues no request for later, because its client may have left and written elsewhere
-//! by then. Requests that the member can still serve are answered. A client that requires a leader
-//! gets its error at once.
+//! Reads, writes and keep-alives fail only after they have waited for the request timeout, or on a full
+//! disk. A client that requires a leader gets its error at once if the member knows none.
 
 use std::time::Duration;
 

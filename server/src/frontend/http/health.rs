@@ -89,7 +89,7 @@ pub(super) async fn check(service: &Service, serializable: bool) -> Result<(), U
     if let Some(failure) = service.node.failure() {
         return Err(Unhealthy::Stopped { failure });
     }
-    if let Some(why) = service.node.split().filter(|_| !serializable) {
+    if let Some(why) = service.node.split() {
         return Err(Unhealthy::Split { why });
     }
     let view = if serializable {
@@ -103,12 +103,17 @@ pub(super) async fn check(service: &Service, serializable: bool) -> Result<(), U
         {
             return Err(Unhealthy::Absent { doubt: doubt.why });
         }
-        let is_out = service.node.refuses_requests() || service.sends_clients_away();
+        let is_out = service.node.is_stuck()
+            || service.node.refuses_requests()
+            || service.sends_clients_away();
         if is_out && service.node.lacks_space() {
             return Err(Unhealthy::DiskFull);
         }
         if service.node.status().leader == 0 {
             return Err(Unhealthy::NoLeader);
+        }
+        if service.node.is_stuck() {
+            return Err(Unhealthy::ReadIndex(ApiError::NoLeader));
         }
         match tokio::time::timeout(HEALTH_READ_TIMEOUT, read_index(service)).await {
             // A member that is not a voter yet cannot contribute to a quorum.

@@ -137,7 +137,7 @@ async fn answer_client(
         page
     } else if let Some(path) = v3::path(path).filter(|_| service.http.access.v3) {
         let path = path.to_owned();
-        let patience = v3::patience(headers);
+        let patience = v3::patience(service, headers);
         let answer = v3::answer(service, &path, request, peer);
         absence::answer(service, patience, answer).await
     } else if service.http.access.v2 && v2::has(path) {

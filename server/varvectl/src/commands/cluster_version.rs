@@ -33,6 +33,8 @@ pub(super) async fn run(args: &ClusterVersionArgs, settings: &Settings) -> CtlRe
         None => return show(&client, settings).await,
         Some(VersionAction::Release) => None,
         Some(VersionAction::Hold { version }) => {
+            // A new cluster lists its roles only once it has its version.
+            holds(&client).await?;
             let (present, _) = ask(&client, settings).await?;
             let version = version.map(ClusterVersion).or(present).ok_or_else(|| {
                 CtlError::bad_args(
@@ -48,17 +50,27 @@ pub(super) async fn run(args: &ClusterVersionArgs, settings: &Settings) -> CtlRe
     // Add the new hold before removing the old ones, so that the cluster version cannot rise in
     // between.
     if let Some(version) = wanted.filter(|version| !holds.contains(version)) {
-        let name = version.hold_role();
-        client.change_auth(AuthChange::AddRole { name }).await?;
+        add_hold(&client, settings, version).await?;
     }
     for version in holds.into_iter().filter(|held| Some(*held) != wanted) {
         let name = version.hold_role();
         client.change_auth(AuthChange::DeleteRole { name }).await?;
     }
-    if let Some(version) = wanted {
-        check_hold(ask(&client, settings).await?.0, version)?;
-    }
     show(&client, settings).await
+}
+
+/// Adds a hold, and takes it back if the version has risen meanwhile. It would otherwise pin each
+/// cluster that is restored from this one.
+async fn add_hold(client: &Client, settings: &Settings, version: ClusterVersion) -> CtlResult {
+    let name = version.hold_role();
+    client
+        .change_auth(AuthChange::AddRole { name: name.clone() })
+        .await?;
+    let checked = check_hold(ask(client, settings).await?.0, version);
+    if checked.is_err() {
+        client.change_auth(AuthChange::DeleteRole { name }).await?;
+    }
+    checked
 }
 
 fn check_hold(present: Option<ClusterVersion>, hold: ClusterVersion) -> CtlResult {

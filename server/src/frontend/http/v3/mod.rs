@@ -276,9 +276,10 @@ pub(super) fn writes(uri: &hyper::Uri) -> bool {
     )
 }
 
-/// Returns how long a client is willing to wait for an answer, or `None` if it requires a leader.
-pub(super) fn patience(headers: &HeaderMap) -> Option<Duration> {
-    Terms::of(headers).ok()?.patience()
+/// Returns how long a client is willing to wait for an answer, or `None` if it requires a leader
+/// and there is none.
+pub(super) fn patience(service: &Service, headers: &HeaderMap) -> Option<Duration> {
+    Terms::of(headers).ok()?.patience(service)
 }
 
 /// Answers a request to `path`.

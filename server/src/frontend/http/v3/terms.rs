@@ -44,10 +44,11 @@ impl Terms {
         Ok(())
     }
 
-    /// Returns the remaining time, or `None` if the client requires a leader.
-    pub(super) fn patience(self) -> Option<Duration> {
+    /// Returns the remaining time, or `None` if the client requires a leader and there is none.
+    pub(super) fn patience(self, service: &Service) -> Option<Duration> {
         let left = |deadline: Instant| deadline.saturating_duration_since(Instant::now());
-        (!self.needs_leader).then(|| self.deadline.map_or(Duration::MAX, left))
+        let is_final = self.needs_leader && api::require_leader(service).is_err();
+        (!is_final).then(|| self.deadline.map_or(Duration::MAX, left))
     }
 
     pub(super) fn has_expired(self) -> bool {
