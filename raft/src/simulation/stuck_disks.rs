@@ -64,8 +64,11 @@ impl World {
         // Only in this profile is another member certain to take over. In the others, a member with
         // a stuck store may remain the leader.
         let has_successor = self.plan.profile == Profile::FullStores;
-        let stall = if waits.log > 3 * election_ticks {
+        let is_only_fault = matches!(self.plan.profile, Profile::StuckDisks | Profile::FullStores);
+        let stall = if is_only_fault && waits.log > 3 * election_ticks {
             "its log has hung for three election timeouts"
+        } else if waits.log > 9 * election_ticks {
+            "its log has hung for nine election timeouts"
         } else if has_successor && waits.full_store > 2 * election_ticks {
             "its store has been full for two election timeouts"
         } else if has_successor && waits.store > 9 * election_ticks {
@@ -76,7 +79,6 @@ impl World {
         if node.replica().raft.is_leader() {
             self.violation(&format!("{id:x} still leads, although {stall}"));
         }
-        let is_only_fault = matches!(self.plan.profile, Profile::StuckDisks | Profile::FullStores);
         if is_only_fault && self.leader().is_none() {
             self.violation(&format!("no member leads for {id:x}, although {stall}"));
         }

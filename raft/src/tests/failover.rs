@@ -375,6 +375,18 @@ fn a_leader_with_a_stuck_disk_stays_in_service_until_the_other_disks_work() {
 }
 
 #[test]
+fn a_silent_voter_keeps_a_leader_with_a_stuck_disk_only_for_the_request_timeout() {
+    let mut leader = upgraded_leader();
+    leader.hear(Some(WORKS), 1);
+    leader.followers[1] = leader.followers[0];
+    leader.propose(&put());
+    leader.hear(Some(WORKS), 135);
+    assert!(leader.member.replica.status().is_leader);
+    leader.hear(Some(WORKS), 30);
+    assert!(!leader.member.replica.status().is_leader);
+}
+
+#[test]
 fn a_leader_does_not_step_down_while_lagging_followers_make_progress() {
     let mut former = Follower::new();
     for _ in 0..4 {

@@ -17,13 +17,14 @@ use h2::server::Builder;
 use h2::{Reason, RecvStream};
 use http::Request;
 use tokio::io::{copy, sink};
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout, timeout_at};
 use varve::client_port::Http2Client;
 use varve::memory::Stall;
 use varve::service::Service;
 
 use crate::authority::AnyAuthority;
 use crate::context::CallContext;
+use crate::flow::{CALL_WINDOW_BYTES, CONNECTION_WINDOW_BYTES};
 use crate::output::SocketWriter;
 use crate::requests::CALL_BYTES;
 use crate::tuning::{CONNECTION_LINGER_TIMEOUT, SETTINGS_HOLD_PERIOD};
@@ -33,10 +34,6 @@ use crate::{call, pages};
 /// Maximum number of streams per connection that were reset before the node accepted them.
 /// Clients cancel many calls at once when a deadline passes.
 const MAX_CANCELED: usize = 10_000;
-/// HTTP/2 flow-control window of one call: the bytes that a client may send ahead.
-const CALL_WINDOW_BYTES: u32 = 256 << 10;
-/// HTTP/2 flow-control window of a connection: the bytes that a client may send ahead on all calls together.
-const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 /// Memory budget in bytes for a connection's small, unread HTTP/2 `DATA` frames, beyond which `h2` closes it.
 /// At up to 256 bytes of overhead per frame, it fits a flow-control window full of lease keep-alives.
 const SHORT_FRAME_BYTES: usize = 16 << 20;
@@ -61,12 +58,13 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
     let output = SocketWriter::new(output, Stall::new(&service.memory));
     let stream = tokio::io::join(AnyAuthority::new(&mut input), &output);
     let mut connection = settings(service).handshake(stream).await?;
-    let mut is_ready = pin!(until_open(service).fuse());
+    let mut is_ready = pin!(until_open(&link).fuse());
     let mut leaves = pin!(leaving.wait_for(|leaves| *leaves).map(drop).fuse());
     let mut is_dismissed = pin!(service.next_dismissal().fuse());
     let mut calls = FuturesUnordered::new();
     let mut table = WriteTable::default();
     let mut is_open = false;
+    let mut window = CONNECTION_WINDOW_BYTES;
     let turns = poll_fn(|context| {
         is_open |= is_ready.poll_unpin(context).is_ready();
         if leaves.poll_unpin(context).is_ready() {
@@ -99,6 +97,10 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
             }
             if calls.len() > running {
                 continue;
+            }
+            if window != link.long_writes.connection_window() {
+                window = link.long_writes.connection_window();
+                connection.set_target_window_size(window);
             }
             // Send before accepting, so that a client that does not read cannot pile up calls.
             ready!(send(context, is_open))?;
@@ -148,8 +150,14 @@ fn admits(link: &CallContext, request: &Request<RecvStream>) -> bool {
 }
 
 /// Waits until the SETTINGS frame may be sent on a new connection.
-async fn until_open(service: &Service) {
+async fn until_open(link: &CallContext) {
+    let service = &link.service;
     service.ready().await;
+    if service.sends_clients_away()
+        && let Some(end) = link.turn_away.take_hesitation()
+    {
+        let _ = timeout_at(end, service.recovery()).await;
+    }
     if service.sends_clients_away() {
         sleep(SETTINGS_HOLD_PERIOD).await;
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use varve::api::Peer;
 use varve::service::{Service, Session};
 
+use crate::flow::LongWrites;
 use crate::turn_away::TurnAway;
 
 /// The state that the calls of one connection share: the node, the client and the request batches.
@@ -15,6 +16,7 @@ pub(crate) struct CallContext {
     pub(crate) serves_http: bool,
     pub(crate) is_plain: bool,
     pub(crate) turn_away: TurnAway,
+    pub(crate) long_writes: Arc<LongWrites>,
 }
 
 impl CallContext {
@@ -28,6 +30,7 @@ impl CallContext {
             service: Arc::clone(service),
             session: Session::new(service, &peer),
             turn_away: TurnAway::new(&peer.address),
+            long_writes: LongWrites::new(service),
             peer,
             serves_http,
             is_plain,

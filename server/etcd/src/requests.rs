@@ -10,15 +10,17 @@ use flate2::bufread::MultiGzDecoder;
 use futures_util::FutureExt;
 use h2::RecvStream;
 use http::HeaderValue;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 use varve::api::{Failure, code};
 use varve::memory::Charge;
 use varve::metrics::{Method, add};
 use varve::service::Service;
 use varve_etcd_api::{Body, protobuf};
+use varve_types::ApiError;
 
 use crate::context::CallContext;
+use crate::flow::{CALL_WINDOW_BYTES, LongWrites};
 use crate::replies::{PREFIX_BYTES, gone};
 use crate::tuning::MESSAGE_STALL_TIMEOUT;
 
@@ -46,6 +48,9 @@ pub(crate) struct CallReceiver {
     /// Length in bytes of the longest request message of this call so far.
     pub(crate) longest: usize,
     pub(crate) charge: Charge,
+    long_writes: Arc<LongWrites>,
+    /// The place of this call among the connection's long writes in progress.
+    turn: Option<OwnedSemaphorePermit>,
 }
 
 impl CallReceiver {
@@ -64,6 +69,8 @@ impl CallReceiver {
             unread: Bytes::new(),
             longest: 0,
             charge: link.session.account.charge(CALL_BYTES)?,
+            long_writes: Arc::clone(&link.long_writes),
+            turn: None,
         })
     }
 
@@ -135,6 +142,10 @@ impl CallReceiver {
             let text = format!("grpc: received message larger than max ({length} vs. {most})");
             return Err(Failure::new(code::RESOURCE_EXHAUSTED, text));
         }
+        let is_write = matches!(self.method, Some(Method::Put | Method::Txn));
+        if is_write && length > CALL_WINDOW_BYTES as usize {
+            Box::pin(self.await_turn(length)).await?;
+        }
         let mut bytes = self.take(length).await?;
         if is_compressed {
             bytes = self.inflate(&bytes, most)?;
@@ -143,6 +154,18 @@ impl CallReceiver {
         self.service.metrics.count_received(self.method, length);
         let message = protobuf::read_request(bytes);
         message.map(Some).map_err(|why| self.malformed(&why))
+    }
+
+    /// Leaves a long write unread until its turn. Fails after the request timeout.
+    async fn await_turn(&mut self, length: usize) -> Result<(), ApiError> {
+        self.charge
+            .cover(CALL_BYTES + self.unread.len() + CALL_WINDOW_BYTES as usize)?;
+        let turn = timeout(
+            self.service.request_timeout(),
+            self.long_writes.turn(length),
+        );
+        self.turn = turn.await.or(Err(ApiError::TooManyRequests))?;
+        self.charge.cover(CALL_BYTES)
     }
 
     /// Decompresses a message. Fails if the result is longer than `most`.

@@ -34,6 +34,8 @@ struct Departure {
     period: Range<Instant>,
     /// Fingerprint of the gRPC call that the redirected client is going to retry, if there is one.
     call: Option<CallPrint>,
+    /// The time until which that call still waits here. The host's next connection takes it.
+    hesitation: Option<Instant>,
 }
 
 /// The fingerprint of a call: the properties that stay the same when a client retries it.
@@ -82,8 +84,20 @@ impl Visit {
                 host: self.host.clone(),
                 period: now..now + delay + RETURN_PERIOD,
                 call,
+                hesitation: (!delay.is_zero()).then_some(now + delay),
             });
         }
+    }
+
+    /// Returns the time until which a call of this client waits on its former connection. Only one
+    /// connection counts as the successor, so other clients of the host are not held up.
+    pub(crate) fn take_hesitation(&self) -> Option<Instant> {
+        let mut departures = DEPARTURES.lock();
+        let is_own = |it: &&mut Departure| {
+            self.accepted < it.period.start + RETURN_PERIOD && it.host == self.host
+        };
+        let mut own = departures.iter_mut().filter(is_own);
+        own.find_map(|it| it.hesitation.take())
     }
 
     /// Returns the time until which the client is exempt from redirection, if this call had to wait
@@ -104,6 +118,18 @@ impl Visit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_next_connection_of_a_host_waits_for_its_hesitating_call() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let connect = |address, millis| Visit::new(address, at(millis)).take_hesitation();
+        Visit::new("held:1", start).note_departure(None, start, Duration::from_secs(3));
+        assert_eq!(connect("other:2", 5), None);
+        assert_eq!(connect("held:2", 1500), None);
+        assert_eq!(connect("held:3", 5), Some(at(3000)));
+        assert_eq!(connect("held:4", 6), None);
+    }
 
     #[test]
     fn only_a_client_whose_call_waited_for_the_delayed_settings_frame_is_not_redirected() {

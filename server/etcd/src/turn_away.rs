@@ -12,7 +12,8 @@
 //! served as by etcd.
 //!
 //! For the same reason, a member that has just been isolated [hesitates](Service::hesitation). A first
-//! GOAWAY then only steers the later calls away.
+//! GOAWAY then only steers the later calls away. The client's next connection opens after the
+//! hesitation, so that the one retry goes to another member.
 //!
 //! Invariant: a call after the last *kept* call, the one that GOAWAY names, has had no effect. Such
 //! a call has not begun, or it can be repeated. Calls that need no leader are served, so that
@@ -90,18 +91,11 @@ impl TurnAway {
     /// true if the client will retry the call, which must then get no reply. Otherwise the call
     /// continues here.
     pub(crate) async fn redirects(&self, service: &Service, id: u32, call: CallPrint) -> bool {
-        let left = call
-            .deadline
-            .map_or(Duration::MAX, |it| it - Instant::now());
-        let hesitation = service.hesitation(left);
-        if let Plan::Leaves = self.make_plan(id, call, hesitation) {
-            if !hesitation.is_zero() {
-                self.is_hesitating.store(true, Ordering::Relaxed);
-                let _ = timeout(hesitation, service.recovery()).await;
-            }
+        if let Plan::Leaves = self.make_plan(id, call) {
             // Wait for further calls. A retried call would show that the client has no other
             // member.
             sleep(FIRST_CALLS_PERIOD).await;
+            self.hesitate(service, &call).await;
             let mut plan = self.plan.lock();
             match *plan {
                 Plan::Leaves if service.sends_clients_away() => self.decide(),
@@ -113,7 +107,25 @@ impl TurnAway {
         id > self.last_kept.load(Ordering::Relaxed)
     }
 
-    fn make_plan(&self, id: u32, call: CallPrint, hesitation: Duration) -> Plan {
+    /// Lets a call wait for the member's recovery, while later calls are steered away.
+    async fn hesitate(&self, service: &Service, call: &CallPrint) {
+        let now = Instant::now();
+        let time = service.hesitation(call.deadline.map_or(Duration::MAX, |it| it - now));
+        if time.is_zero() || !matches!(*self.plan.lock(), Plan::Leaves) {
+            return;
+        }
+        if !self.is_hesitating.swap(true, Ordering::Relaxed) {
+            self.visit.note_departure(Some(*call), now, time);
+        }
+        let _ = timeout(time, service.recovery()).await;
+    }
+
+    /// Returns the time until which a call of this client waits on its former connection.
+    pub(crate) fn take_hesitation(&self) -> Option<Instant> {
+        self.visit.take_hesitation()
+    }
+
+    fn make_plan(&self, id: u32, call: CallPrint) -> Plan {
         let now = Instant::now();
         let mut plan = self.plan.lock();
         if matches!(*plan, Plan::Stays(until) if now < until) {
@@ -125,7 +137,7 @@ impl TurnAway {
             // Count the client's previous call as processed. Its stream ids are odd, so they differ
             // by 2.
             self.keep(id.saturating_sub(2));
-            self.visit.note_departure(Some(call), now, hesitation);
+            self.visit.note_departure(Some(call), now, Duration::ZERO);
             *plan = Plan::Leaves;
         }
         *plan

@@ -22,7 +22,7 @@ use varve_raft::Auth;
 use varve_types::{ApiError, Caller, Rule};
 
 use super::peer::Peer;
-use super::{Gate, Guarded, Service};
+use super::{Gate, Guarded, Patience, Service};
 use crate::login::{TokenRefusal, TokenScope, caller_without_password, is_sealed_by};
 use crate::telemetry::audit::Origin;
 use crate::tuning::TOKEN_KEY_TIMEOUT;
@@ -153,7 +153,7 @@ impl Credentials {
         user: Option<&str>,
     ) -> Result<Gate, WireError> {
         self.await_enabling(service).await;
-        let connection = Guarded::for_peer(service, peer);
+        let connection = Guarded::for_peer(service, peer, Patience::UnlessOthersServe);
         let named = self.caller(&connection, PasswordCheck::Local).await?;
         let caller = named.unwrap_or_else(|| caller_without_password(user));
         Ok(Gate::new(connection.for_user(caller)))

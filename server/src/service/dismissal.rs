@@ -6,7 +6,7 @@
 //! | frontend | |
 //! |---|---|
 //! | gRPC | sends GOAWAY, and delays the SETTINGS frame of new connections |
-//! | HTTP | lets the request wait, and closes the connection in place of an error |
+//! | HTTP | closes the connection if the others serve, and lets the request wait otherwise |
 //! | binary | answers with an error after which Varve's clients ask the next member |
 //!
 //! Those signals steer later requests. One that a client of etcd has already sent waits for the
@@ -75,6 +75,11 @@ impl Service {
         is_out && !node.is_removed() && !*self.lifecycle.leaving.borrow()
     }
 
+    /// Returns how long an accepted request may wait.
+    pub fn request_timeout(&self) -> Duration {
+        self.cluster.request_timeout
+    }
+
     /// Returns how long a call with this much time `left` should wait here before it is sent away. A
     /// member that has just been isolated cannot know whether all others are too, and a call that two
     /// members send away fails. So the two share one request timeout.
@@ -126,6 +131,7 @@ impl Guarded {
             let may_pass = error.api() == Some(ApiError::NoLeader)
                 && self.is_patient()
                 && self.is_ready()
+                && Instant::now() < deadline
                 && !*self.lifecycle.leaving.borrow();
             if !may_pass
                 || Box::pin(timeout_at(deadline.into(), self.recovery()))

@@ -47,9 +47,19 @@ struct GuardedClient {
 struct ClientLink {
     /// Identifies the connection for fair scheduling under overload.
     id: u64,
-    /// Whether the client takes an error as final, as those of etcd do. Its requests then wait while
-    /// this member is out of service.
-    is_patient: bool,
+    patience: Patience,
+}
+
+/// When a client's new requests wait at a member that is out of service.
+#[derive(Clone, Copy, Default)]
+pub(crate) enum Patience {
+    /// The client repeats a refused request at another member.
+    #[default]
+    Never,
+    /// The client takes an error as final, but moves on if its connection closes.
+    UnlessOthersServe,
+    /// The client has been steered away already, unless it knows no other member.
+    Always,
 }
 
 impl Deref for Guarded {
@@ -88,16 +98,7 @@ impl Guarded {
     }
 
     /// Returns the handle for a new connection, whose client is the user in its certificate.
-    pub(crate) fn for_peer(service: &Arc<Service>, peer: &Peer) -> Self {
-        Self::for_link(service, peer, true)
-    }
-
-    /// Like [`Guarded::for_peer`], for a client that repeats a refused request at another member.
-    pub(crate) fn for_retrying_peer(service: &Arc<Service>, peer: &Peer) -> Self {
-        Self::for_link(service, peer, false)
-    }
-
-    fn for_link(service: &Arc<Service>, peer: &Peer, is_patient: bool) -> Self {
+    pub(crate) fn for_peer(service: &Arc<Service>, peer: &Peer, patience: Patience) -> Self {
         let origin = Origin {
             user: String::new(),
             certificate: peer.certificate_user.clone().unwrap_or_default(),
@@ -105,7 +106,7 @@ impl Guarded {
         };
         let caller = caller_without_password(peer.certificate_user.as_deref());
         let id = random_id() as u64;
-        Self::new(service, Some(caller), ClientLink { id, is_patient }, origin)
+        Self::new(service, Some(caller), ClientLink { id, patience }, origin)
     }
 
     /// Returns the handle for another user on the same connection.
@@ -126,7 +127,12 @@ impl Guarded {
     /// Returns whether this client's requests wait while the member is out of service. A full disk
     /// does not pass by itself, so nobody waits for it.
     pub(super) fn is_patient(&self) -> bool {
-        self.0.connection.is_patient && !self.node.lacks_space()
+        let waits = match self.0.connection.patience {
+            Patience::Never => false,
+            Patience::UnlessOthersServe => self.node.is_isolated() || !self.node.do_others_serve(),
+            Patience::Always => true,
+        };
+        waits && !self.node.lacks_space()
     }
 
     pub(crate) fn service(&self) -> &Arc<Service> {

@@ -41,7 +41,7 @@ pub(crate) use cursor::WatchCursor;
 pub(crate) use dismissal::dismiss_clients;
 pub use former_fields::FormerFields;
 pub use gate::Gate;
-pub(crate) use guarded::{Guarded, Needs, recheck_watches};
+pub(crate) use guarded::{Guarded, Needs, Patience, recheck_watches};
 pub(crate) use loads::Loads;
 pub(crate) use local_watch::LocalWatch;
 pub use maintenance::space;

@@ -13,7 +13,9 @@ use varve_protocol::WireError;
 use varve_raft::ReadView;
 use varve_types::{ApiError, Command};
 
-use super::{ClientBatch, Credentials, Gate, Guarded, Peer, Service, WriteOutcome, Writes};
+use super::{
+    ClientBatch, Credentials, Gate, Guarded, Patience, Peer, Service, WriteOutcome, Writes,
+};
 use crate::login::caller_without_password;
 use crate::memory::Account;
 use crate::telemetry::metrics::Method;
@@ -105,7 +107,7 @@ impl Session {
         Arc::new(Self {
             account: service.account(),
             open: Mutex::new(OpenBatches {
-                client: Guarded::for_peer(service, peer),
+                client: Guarded::for_peer(service, peer, Patience::Always),
                 writes: Writes::default(),
                 body: Vec::new(),
                 view: None,

@@ -132,10 +132,12 @@ impl Leadership {
     /// Returns whether other voters can serve clients while this member's disk is stuck. One is
     /// enough as long as this member's log still counts for the quorum.
     pub(super) fn do_others_work(&self, raft: &RaftNode, health: &Health) -> bool {
+        // A silent voter may be cut off from this member alone, so it excuses a hung log only for a while.
+        let is_overdue = health.log_waited(raft.tick) > raft.settings.request_timeout_ticks;
         let works = |id: &u64| match self.peers.report(*id) {
-            Some(report) => raft.is_connected(*id) && report.condition != Condition::Stalled,
+            Some(report) if raft.is_connected(*id) => report.condition != Condition::Stalled,
             // Without reports, a follower hears only from its leader.
-            None => raft.is_connected(*id) || !raft.follows(Rule::Reports),
+            _ => raft.is_connected(*id) || !raft.follows(Rule::Reports) || is_overdue,
         };
         let working = raft.other_voters().filter(works).count();
         2 * working > raft.membership.voters().count() || working > 0 && !health.is_log_stuck()

@@ -21,7 +21,7 @@ use super::reservation::Reservation;
 use super::tag::RequestTag;
 use super::watches::WatchSet;
 use crate::net::admission::Slot;
-use crate::service::{Guarded, Peer, RunningBatch, Service};
+use crate::service::{Guarded, Patience, Peer, RunningBatch, Service};
 use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::metrics::add;
 use crate::telemetry::slow_log::SlowRequest;
@@ -71,7 +71,11 @@ impl Connection {
         certificate_user: Option<String>,
     ) -> Self {
         Self {
-            service: Guarded::for_retrying_peer(service, &Peer::of(&stream, certificate_user)),
+            service: Guarded::for_peer(
+                service,
+                &Peer::of(&stream, certificate_user),
+                Patience::Never,
+            ),
             token: None,
             stream,
             slot,

@@ -9,8 +9,8 @@
 //! | stops, or is out of service while a quorum of the others works | closes the connection |
 //! | is out of service otherwise | stays silent. It closes the connection once it is back in service or a quorum of the others works, and sends the error if the request times out first |
 //!
-//! Reads, writes and keep-alives fail only after they have waited for the request timeout, or on a full
-//! disk. A client that requires a leader gets its error at once if the member knows none.
+//! In the second case, reads, writes and keep-alives complete if the member recovers in time, unless
+//! its disk is full. A client that requires a leader gets its error at once if the member knows none.
 
 use std::time::Duration;
 

@@ -33,7 +33,7 @@ use crate::api::{
 };
 use crate::memory::Share;
 use crate::runtime::task::boxed;
-use crate::service::{Gate, Guarded, Service};
+use crate::service::{Gate, Guarded, Patience, Service};
 use crate::telemetry::metrics::{Call, Metrics, add};
 
 /// The body of a successful reply, or the error to answer with.
@@ -351,7 +351,7 @@ impl Caller<'_> {
     async fn carry_out(self, path: &str, call: Option<&Call>, input: Input) -> BodyResult {
         let terms = self.terms;
         terms.check(self.service)?;
-        let connection = Guarded::for_peer(self.service, self.peer);
+        let connection = Guarded::for_peer(self.service, self.peer, Patience::UnlessOthersServe);
         let method = call.map(Call::method);
         let opening =
             async { Ok(Gate::open(&connection, method, self.credentials, self.user).await?) };
