@@ -372,7 +372,8 @@ pub(crate) const SHORT_SCAN_BYTES: usize = 256 << 10;
 
 // Connections between members.
 
-/// Timeout for connecting to another member, for the handshake with it, or for writing a short frame to it.
+/// Timeout for connecting to another member, for the handshake with it, for writing a short frame to it,
+/// or for any answer after a ping. etcd keeps a silent connection, and the writes in it, just as long.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Initial backoff between two attempts to connect to another member.
@@ -391,10 +392,6 @@ pub(crate) const PROCESS_DOWN_NEWS_PERIOD: Duration = Duration::from_millis(500)
 
 /// Interval between liveness pings on a connection that carries Raft messages to another member.
 pub(crate) const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Timeout for any answer after a ping to another member. When it expires, the connection for Raft messages
-/// is replaced.
-pub(crate) const PEER_ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Lower bound of the timeout for a ping to another member, as a multiple of the Raft election timeout.
 pub(crate) const PEER_ANSWER_ELECTION_TIMEOUTS: u32 = 3;
@@ -515,7 +512,7 @@ const _: () = assert!(is_shorter(JOIN_DNS_TIMEOUT, MEMBER_CHANGE_TIMEOUT));
 // A ping on a working connection is answered before the timeout, and an idle connection needs no
 // unsolicited ping replies.
 const _: () = assert!(is_shorter(PEER_PING_INTERVAL, PEER_RECEIPT_INTERVAL));
-const _: () = assert!(is_shorter(PEER_RECEIPT_INTERVAL, PEER_ANSWER_TIMEOUT));
+const _: () = assert!(is_shorter(PEER_RECEIPT_INTERVAL, PEER_TIMEOUT));
 // A chunk of a reply gets more than one attempt to reserve memory.
 const _: () = assert!(is_shorter(MEMORY_RETRY_INTERVAL, REPLY_MEMORY_TIMEOUT));
 // Growth is measured over several samples.

@@ -20,8 +20,8 @@ use varve_types::{ClusterVersion, Rule};
 use super::handshake::{FrameReader, PeerError};
 use crate::telemetry::metrics::Peer;
 use crate::tuning::{
-    OLD_PEER_ANSWER_TIMEOUT, PEER_ANSWER_ELECTION_TIMEOUTS, PEER_ANSWER_TIMEOUT,
-    PEER_ARRIVAL_INTERVAL, PEER_PING_INTERVAL, PEER_RECEIPT_INTERVAL,
+    OLD_PEER_ANSWER_TIMEOUT, PEER_ANSWER_ELECTION_TIMEOUTS, PEER_ARRIVAL_INTERVAL,
+    PEER_PING_INTERVAL, PEER_RECEIPT_INTERVAL, PEER_TIMEOUT,
 };
 
 /// Returns the ping timer. It does not make up for ticks that were missed during a pause of this
@@ -50,7 +50,7 @@ pub(super) struct Pings {
 /// operator who has raised the election timeout expects slower answers.
 pub(super) fn answer_timeout(follows: ClusterVersion, election_timeout: Duration) -> Duration {
     let least = if follows.has(Rule::PromptPingAnswers) {
-        PEER_ANSWER_TIMEOUT
+        PEER_TIMEOUT
     } else {
         OLD_PEER_ANSWER_TIMEOUT
     };

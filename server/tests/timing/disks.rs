@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 use varve::config::{self, Invocation};
 use varve::lifecycle::node::RunningNode;
 use varve::lifecycle::storage::Storage;
-use varve_client::Client;
+use varve_client::{Client, ClientConfig};
 use varve_protocol::WatchRequest;
 use varve_types::{CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
@@ -340,16 +340,20 @@ fn excess_writes_to_slow_disks_are_rejected_while_other_clients_are_served() {
     for node in &nodes.nodes {
         node.gate.delay(Duration::from_millis(400));
     }
-    // Two connections send eleven times as many writes at once as admission control allows in
-    // flight.
-    let heavy = [0, 1].map(|_| nodes.client(&[follower]));
+    // Four connections send more writes at once than the disks take within the request timeout.
+    let config = ClientConfig {
+        command_timeout: PATIENCE,
+        ..ClientConfig::default()
+    };
+    let endpoints = [nodes.cluster.members[follower].endpoint()];
+    let heavy = [(); 4].map(|()| Client::new(&endpoints, config.clone()).unwrap());
     let write = |number: usize| {
-        let client = heavy[number % 2].clone();
+        let client = heavy[number % heavy.len()].clone();
         let key = format!("heavy/{number:03}");
         let written = async move { put(&client, &key, &"v".repeat(100_000)).await.map(|_| key) };
         nodes.clients.spawn(written)
     };
-    let writes: Vec<_> = (0..300).map(write).collect();
+    let writes: Vec<_> = (0..800).map(write).collect();
     let member = &nodes.nodes[follower];
     wait_until("writes wait", || {
         member.metric("etcd_server_proposals_pending") > 100.0
