@@ -21,9 +21,7 @@ use crate::error::RaftError;
 use crate::membership::Membership;
 use crate::node::batch::{ApplyBatch, ChangeOutcome, Operations, commands_in_memory};
 use crate::node::notices::Notices;
-use crate::tuning::{
-    APPLY_BATCH_REPLY_BYTES, AWAITED_BATCH_COMMANDS, BUSY_APPLIER_COMMANDS, MAX_APPLY_BYTES,
-};
+use crate::tuning::{APPLY_BATCH_REPLY_BYTES, AWAITED_BATCH_COMMANDS, MAX_APPLY_BYTES};
 
 /// An unpublished batch to which committed entries can still be applied.
 pub(super) struct OpenBatch<'a> {
@@ -91,17 +89,18 @@ impl<'a> OpenBatch<'a> {
 
     /// Applies the committed entries at the front of `jobs`, until the batch is full or has
     /// `most_entries`. Entries up to index `replayed` share no batch with later ones, because only
-    /// the later ones are timestamped.
+    /// the later ones are timestamped. If over `busy_commands` wait, the batch prefers speed.
     pub(super) fn fill(
         &mut self,
         jobs: &VecDeque<ApplyJob>,
         most_entries: usize,
         replayed: u64,
+        busy_commands: usize,
         reader: &WalReader,
     ) -> Result<(), RaftError> {
         // A replay must fit on a disk that its writes have filled before.
         let mut waiting = commands_ahead(jobs, most_entries, self.last.index);
-        if self.last.index >= replayed && waiting.nth(BUSY_APPLIER_COMMANDS).is_some() {
+        if self.last.index >= replayed && waiting.nth(busy_commands).is_some() {
             self.txn.prefer_speed();
         }
         let mut ahead = Lookahead::new(commands_ahead(jobs, most_entries, self.last.index));

@@ -31,7 +31,7 @@ use crate::node::open_batch::{BatchWork, OpenBatch, PublishedBatch};
 use crate::node::watchers::Watchers;
 use crate::responder::{Replies, Responder, Stages};
 use crate::snapshot::incoming::LoadedStore;
-use crate::tuning::{MIN_READER_HISTORY_BYTES, SLOW_APPLY_LOG_INTERVAL};
+use crate::tuning::{BUSY_APPLIER_COMMANDS, MIN_READER_HISTORY_BYTES, SLOW_APPLY_LOG_INTERVAL};
 
 /// Applies committed entries to the store. It is the store's only writer.
 pub(crate) struct StateMachine {
@@ -54,6 +54,8 @@ pub(crate) struct StateMachine {
     /// The index of the last log entry at startup. Entries up to it may be replays of old writes, so they are
     /// not timestamped with the current time.
     replayed: u64,
+    /// The number of waiting commands above which a batch saves time rather than space.
+    pub(crate) busy_commands: usize,
     /// Replies to send once the batch is published. Kept to reuse the memory.
     answers: Vec<ProposalReplies>,
     /// A pending state comparison: the leader's id, and its applied index and state hash. It waits until
@@ -123,6 +125,7 @@ impl StateMachine {
             compacting_since: None,
             clock: None,
             replayed: 0,
+            busy_commands: BUSY_APPLIER_COMMANDS,
             answers: Vec::new(),
             to_compare: None,
             member_id: 0,
@@ -180,7 +183,13 @@ impl StateMachine {
         let txn = self.store.begin(options)?;
         let empty = ApplyBatch::new(&self.membership, &self.auth, &mut self.answers);
         let mut batch = OpenBatch::new(txn, empty, self.applied, started);
-        batch.fill(jobs, most_entries, self.replayed, &self.reader)?;
+        batch.fill(
+            jobs,
+            most_entries,
+            self.replayed,
+            self.busy_commands,
+            &self.reader,
+        )?;
         let mut published = batch.publish(&self.newest_auth)?;
         self.adopt(&mut published);
         Ok(self.reply(published, jobs, term))

@@ -189,6 +189,8 @@ impl SimNode {
             piece_keys: 1 + (incarnation % 3) as u32,
             pieces_at_once: u32::from(handle.member_id().is_multiple_of(3)),
         });
+        // Far fewer commands wait here than in a busy node.
+        machine.busy_commands = usize::from(incarnation.is_multiple_of(5));
         let mut node = Self {
             id: handle.member_id(),
             life,
