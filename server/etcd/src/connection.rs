@@ -64,7 +64,6 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
     let mut calls = FuturesUnordered::new();
     let mut table = WriteTable::default();
     let mut is_open = false;
-    let mut window = CONNECTION_WINDOW_BYTES;
     let turns = poll_fn(|context| {
         is_open |= is_ready.poll_unpin(context).is_ready();
         if leaves.poll_unpin(context).is_ready() {
@@ -98,10 +97,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
             if calls.len() > running {
                 continue;
             }
-            if window != link.long_writes.connection_window() {
-                window = link.long_writes.connection_window();
-                connection.set_target_window_size(window);
-            }
+            link.long_writes.fit_window(&mut connection);
             // Send before accepting, so that a client that does not read cannot pile up calls.
             ready!(send(context, is_open))?;
             while let Poll::Ready(accepted) = connection.poll_accept(context)? {
@@ -116,12 +112,11 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
                     respond.send_reset(Reason::REFUSED_STREAM);
                 } else if call::is_grpc(&request) {
                     client.slot.identified();
-                    calls.extend(
-                        call::answer(&link, request, respond, &mut table).map(Either::Left),
-                    );
+                    let call = call::answer(&link, request, respond, &mut table);
+                    calls.extend(call.map(Either::Left));
                 } else {
-                    link.turn_away
-                        .begin(service, respond.stream_id().as_u32(), None);
+                    let id = respond.stream_id().as_u32();
+                    link.turn_away.begin(service, id, None);
                     let page = pages::answer(&link, request, respond);
                     calls.push(Either::Right(Box::pin(page)));
                 }

@@ -6,6 +6,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use bytes::Buf;
+use h2::server::Connection;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use varve::service::Service;
 
@@ -24,6 +27,8 @@ pub(crate) struct LongWrites {
     running: Arc<Semaphore>,
     most_bytes: usize,
     paused: AtomicU32,
+    /// The number of paused calls for which the window has room.
+    fitted: AtomicU32,
 }
 
 impl LongWrites {
@@ -33,6 +38,7 @@ impl LongWrites {
             running: Arc::new(Semaphore::new(most_bytes)),
             most_bytes,
             paused: AtomicU32::new(0),
+            fitted: AtomicU32::new(0),
         })
     }
 
@@ -44,14 +50,18 @@ impl LongWrites {
         running.acquire_many_owned(bytes).await.ok()
     }
 
-    /// Returns the window that the connection needs now.
-    pub(crate) fn connection_window(&self) -> u32 {
+    /// Gives the connection the window that it needs now.
+    pub(crate) fn fit_window(
+        &self,
+        connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, impl Buf>,
+    ) {
         let paused = self.paused.load(Ordering::Relaxed);
-        let unread = paused.saturating_mul(CALL_WINDOW_BYTES);
-        // HTTP/2 allows no larger window.
-        unread
-            .saturating_add(CONNECTION_WINDOW_BYTES)
-            .min(i32::MAX as u32)
+        if self.fitted.swap(paused, Ordering::Relaxed) != paused {
+            let unread = paused.saturating_mul(CALL_WINDOW_BYTES);
+            let window = unread.saturating_add(CONNECTION_WINDOW_BYTES);
+            // HTTP/2 allows no larger window.
+            connection.set_target_window_size(window.min(i32::MAX as u32));
+        }
     }
 }
 
