@@ -26,9 +26,11 @@ pub(crate) struct Vacuum {
     stage: Stage,
     /// Number of passes that this vacuum has begun in order to empty the end of the file.
     passes: u32,
+    /// Whether scattered pages were in the way of this vacuum.
+    has_gathered: bool,
 }
 
-/// The stages of a vacuum, in their order. `Moving` and `Moved` may repeat.
+/// The stages of a vacuum, in their order. Those from `Gathering` on may repeat.
 #[derive(Debug, Default)]
 enum Stage {
     #[default]
@@ -165,6 +167,7 @@ impl Vacuum {
         match space.cut_for_gathering() {
             Some(cut) => {
                 tracing::debug!("vacuum: gathering pages before page {cut}");
+                self.has_gathered = true;
                 self.stage = Stage::Gathering(VacuumPass::new(Goal::GatherPages(cut)));
             }
             None => self.begin_pass(space, space.cut_for(VacuumExtent::All)),
@@ -188,6 +191,11 @@ impl Vacuum {
         }
         if !space.vacuum.is_running || self.passes == VACUUM_MAX_PASSES {
             return self.finish(space);
+        }
+        if self.has_gathered && self.passes == 1 {
+            // The pass has copied the leaves of the moved values, which scatters pages anew.
+            space.vacuum.cut = None;
+            return self.gather_or_move(space);
         }
         // If the store has grown beyond the vacuum's truncation point, the new vacuum pass leaves
         // room for as much growth again.
