@@ -1,7 +1,7 @@
 //! HTTP/2 flow control: a connection reads only a few long writes at a time.
 //!
 //! The others stay in their client, except for one window each. The connection's window grows by
-//! those bytes, so that short calls pass. A client can hold up only its own writes.
+//! those bytes, so that short calls pass. Only writes of the same connection wait for each other.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -40,6 +40,11 @@ impl LongWrites {
             paused: AtomicU32::new(0),
             fitted: AtomicU32::new(0),
         })
+    }
+
+    /// Returns whether other writes wait for their turn.
+    pub(crate) fn has_paused(&self) -> bool {
+        self.paused.load(Ordering::Relaxed) > 0
     }
 
     /// Waits until a write of this length may be read. It is in progress until the permit is dropped.

@@ -158,6 +158,11 @@ impl CallReceiver {
 
     /// Leaves a long write unread until its turn. Fails after the request timeout.
     async fn await_turn(&mut self, length: usize) -> Result<(), ApiError> {
+        // The last quarter of the memory is for running writes and for other requests.
+        let (used, limit) = self.service.memory.usage();
+        if used > limit / 4 * 3 && self.long_writes.has_paused() {
+            return Err(ApiError::TooManyRequests);
+        }
         self.charge
             .cover(CALL_BYTES + self.unread.len() + CALL_WINDOW_BYTES as usize)?;
         let turn = timeout(

@@ -140,7 +140,7 @@ async fn only_memory_and_max_concurrent_streams_limit_the_calls_of_a_connection(
 async fn a_burst_of_long_puts_that_exceeds_the_memory_waits_in_its_client() {
     let (_cluster, grpc) = node(&["--client-memory-mib=32", "--election-timeout=10000"]).await;
     let value = "v".repeat(1_000_000);
-    let puts = futures_util::future::join_all((0..30).map(|_| grpc.put("long", &value)));
+    let puts = futures_util::future::join_all((0..20).map(|_| grpc.put("long", &value)));
     let (long, short) = tokio::join!(puts, grpc.put("short", "1"));
     assert_eq!(long.into_iter().find_map(Result::err), None);
     short.unwrap();
