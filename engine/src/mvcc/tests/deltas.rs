@@ -143,10 +143,10 @@ fn lists_of_keys_sizes_compactions_and_sweeps_read_no_value() {
             ..keys()
         };
         assert_eq!(view.range(&list).unwrap().kvs.len() as u64, KEYS);
-        let (key, range_end) = (&key(1)[..], &b""[..]);
+        let key = &key(1)[..];
         view.range(&RangeRequest {
             key,
-            range_end,
+            range_end: b"",
             ..list
         })
         .unwrap();

@@ -1,30 +1,29 @@
-//! The write batch of the compression layer: it encodes values, stores their bases, and runs the
-//! steps of a sweep of unused bases.
+//! The write batch of the compression layer: it encodes values, and stores their bases.
+
+mod sweeping;
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use self::sweeping::Sweep;
 use super::bases::{self, Base, BaseHeader, BaseId};
 use super::composition::Update;
 use super::encoder::{Choice, Encoder, Request, short_delta_bytes};
 use super::form::{self, ESCAPED};
 use super::ledger::Ledger;
 use super::read::Compressed;
-use super::sweep::{Findings, Marks, Place};
+use super::sweep::Place;
 use super::{Engine, LONG_PEEKED_BYTES, Layer, Method, OWN_TREE, PEEKED_BYTES};
 use crate::backend::{
     Applied, Batch, Bounds, Direction, Encoding, Entry, Keep, Original, Peek, PeekVisitor, Read,
-    Result, Sums, TreeId, VacuumExtent, Visitor, put_with_copy,
+    Result, Sums, TreeId, Visitor, put_with_copy,
 };
 use crate::compression::{delta, looks_random};
 use crate::forward::forward;
 use crate::threads::{MutexGuard, lock};
-use crate::tuning::{
-    MAX_BASE_BYTES, MAX_SWEEP_STEP_PUTS, MAX_UNCOPIED_KEYS, MIN_APART_COPY_KEYS, MIN_DELTA_BYTES,
-    SWEEP_STEP_ENTRIES,
-};
+use crate::tuning::{MAX_BASE_BYTES, MAX_UNCOPIED_KEYS, MIN_APART_COPY_KEYS, MIN_DELTA_BYTES};
 
 /// The state of the compression layer's writer that is kept from one batch to the next.
 #[derive(Default)]
@@ -52,18 +51,6 @@ impl<'o> Origin<'o> {
     fn frame(&self) -> Option<Encoding<'o>> {
         self.encoding.filter(|it| it.former_length.is_none())
     }
-}
-
-/// A running sweep of unused bases.
-struct Sweep {
-    /// The sweep's progress as of the last published batch.
-    place: Place,
-    marks: Marks,
-    /// Number of puts during the sweep that its steps have not compensated for yet. Each adds to a
-    /// step's budget, so that the sweep outpaces the writes.
-    puts: usize,
-    /// Whether to start the engine's vacuum of all free space when this sweep has finished.
-    then_vacuum: bool,
 }
 
 pub(super) struct CompressedBatch<'b> {
@@ -404,20 +391,6 @@ impl<'b> CompressedBatch<'b> {
         self.store.inner.put_and_keep(tree, key, &stored, keep)
     }
 
-    /// Keeps the running sweep from removing a base.
-    fn mark(&mut self, base: Option<BaseId>) {
-        if let Some((sweep, base)) = self.writer.sweep.as_mut().zip(base) {
-            sweep.marks.add(base, 0);
-        }
-    }
-
-    /// Counts a put for the running sweep, whose next steps then scan more entries to keep up.
-    fn count_put(&mut self) {
-        if let Some(sweep) = &mut self.writer.sweep {
-            sweep.puts += 1;
-        }
-    }
-
     /// Returns whether a stored value may move between these trees without being encoded again.
     fn can_move(&self, from: TreeId, to: TreeId) -> bool {
         [from, to].iter().all(|it| matches!(it.0, 1..=3)) && self.store.codec().tag.is_none()
@@ -466,44 +439,6 @@ impl<'b> CompressedBatch<'b> {
             return Ok((true, self.store.base_of(tree, key, &stored)?));
         }
         Ok((false, None))
-    }
-
-    /// Puts the stored form of a value or a base again if its page is damaged, or if it
-    /// `lacks_header`. Returns false if it is lost.
-    fn put_again(&mut self, tree: TreeId, key: &[u8], lacks_header: bool) -> Result<bool> {
-        let store = &self.store;
-        let stored = match store.inner.get(tree, key) {
-            Ok(_) if !lacks_header => return Ok(true),
-            Ok(stored) => stored.map(Cow::into_owned),
-            Err(_) => match bases::id_of(key).filter(|_| tree == OWN_TREE) {
-                Some(id) => store.layer.cache.intact_form(&*store.inner, id),
-                None => store.salvage(tree, key),
-            },
-        };
-        let is_copy =
-            tree == OWN_TREE && bases::id_of(key).is_some_and(|id| key == bases::key_of_copy(id));
-        match stored {
-            Some(stored) if is_copy => self.store.inner.put_apart(tree, key, &stored)?,
-            Some(stored) => self.store.inner.put(tree, key, &stored)?,
-            None => return Ok(false),
-        }
-        Ok(true)
-    }
-
-    /// Begins a sweep if one is requested, and none is under way.
-    fn begin_sweep(&mut self) {
-        let mut sweeps = lock(&self.engine.sweeps);
-        if self.writer.sweep.is_some() || !std::mem::take(&mut sweeps.is_requested) {
-            return;
-        }
-        sweeps.is_running = true;
-        sweeps.has_begun = true;
-        self.writer.sweep = Some(Sweep {
-            place: Place::new(&self.ledger.unwrap_or_default()),
-            marks: Marks::default(),
-            puts: 0,
-            then_vacuum: std::mem::take(&mut sweeps.then_vacuum),
-        });
     }
 }
 
@@ -656,44 +591,7 @@ impl Batch for CompressedBatch<'_> {
     }
 
     fn vacuum_step(&mut self) -> Result<bool> {
-        self.begin_sweep();
-        let Some(sweep) = &mut self.writer.sweep else {
-            return self.store.inner.vacuum_step();
-        };
-        let mut place = self.place.take().unwrap_or_else(|| sweep.place.clone());
-        let puts = sweep.puts.min(MAX_SWEEP_STEP_PUTS);
-        sweep.puts -= puts;
-        let budget = SWEEP_STEP_ENTRIES + 2 * puts;
-        let has_room = !self.engine.inner.lacks_room();
-        place.adds_headers &= self.keeps_headers && has_room;
-        place.repairs = has_room && self.engine.findings() > 0;
-        let findings = match place.step(&self.store, &mut sweep.marks, budget) {
-            Err(error) if error.is_damage() => {
-                tracing::warn!("keeping the bases that no value may need: {error}");
-                place.give_up();
-                Findings::default()
-            }
-            findings => findings?,
-        };
-        for (tree, key) in findings.doubtful {
-            place.adds_headers &= self.put_again(tree, &key, place.adds_headers)?;
-        }
-        for (id, keys) in findings.shared.into_iter().filter(|_| has_room) {
-            self.copy_base(id, keys)?;
-        }
-        self.store.inner.use_reserve();
-        for id in findings.unused {
-            self.store.inner.delete(OWN_TREE, &bases::key_of(id))?;
-            let copy = bases::key_of_copy(id);
-            if matches!(self.store.inner.peek(OWN_TREE, &copy), Ok(Some(_))) {
-                self.store.inner.delete(OWN_TREE, &copy)?;
-            }
-            self.store.layer.cache.remove(id);
-            self.removed_bases += 1;
-        }
-        let has_ended = place.is_end();
-        self.place = Some(place);
-        Ok(!has_ended)
+        self.sweep_or_vacuum()
     }
 
     fn publish(self: Box<Self>, applied: Applied) -> Result<()> {
@@ -721,16 +619,8 @@ impl Batch for CompressedBatch<'_> {
         if removed_bases > 0 {
             tracing::debug!("sweep of bases: removed {removed_bases}");
         }
-        if ended.is_some() {
-            tracing::debug!("sweep of bases: finished");
-            // The vacuum starts before the sweep is marked as finished, so that `vacuums` is never
-            // false between the two.
-            if writer.sweep.take().is_some_and(|sweep| sweep.then_vacuum) {
-                engine.inner.start_vacuum(VacuumExtent::All);
-            }
-            lock(&engine.sweeps).is_running = false;
-        } else if let Some((sweep, place)) = writer.sweep.as_mut().zip(place) {
-            sweep.place = place;
+        if let Some(place) = place {
+            writer.advance_sweep(engine, place);
         }
         Ok(())
     }
