@@ -90,7 +90,7 @@ pub use node::metrics::{BUCKET_BOUNDS_US, Histogram, Metrics, OPERATIONS};
 pub use node::offline::open_stopped;
 pub use node::shared::WakeCore;
 pub use node::snapshot_receiver::SnapshotReceiver;
-pub use node::watchers::Watchers;
+pub use node::watchers::{WatchProbe, Watchers};
 pub use responder::{Proposal, ReadView, Replies, Responder, Stages};
 pub use snapshot::restore::{
     Loaded, Restored, load_increment, load_increment_until, load_snapshot, open_store_to_restore,

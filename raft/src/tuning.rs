@@ -23,6 +23,10 @@ const _: () = assert!(MAX_TICKS_PER_TURN == TICKS_PER_HEARTBEAT as usize);
 /// ticks.
 pub(crate) const MAX_INPUTS_PER_TURN: usize = 4096;
 
+/// Rate of writes above which the Raft event loop counts as busy. Below it, writes rarely meet in a batch,
+/// so each input is handled at once, on the thread that is awake.
+pub(crate) const BUSY_COMMANDS_PER_SECOND: f64 = 2000.0;
+
 /// The fixed part of the timeout of a client's request. Two election timeouts are added to it, as
 /// in etcd. The sum has two other uses. A leader that replicates nothing to a quorum for this long
 /// may step down. And a partly received message counts as a heartbeat only if its whole transfer
@@ -294,6 +298,27 @@ pub(crate) const AWAITED_BATCH_COMMANDS: u64 = 64;
 /// Number of waiting commands above which the applier saves time rather than space. At the rates of
 /// real clusters, a batch has one or a few.
 pub(crate) const BUSY_APPLIER_COMMANDS: usize = 16;
+
+/// Ticks for which a member on which no client waits collects committed entries into one batch: 30 ms
+/// by default.
+pub(crate) const DEFERRAL_TICKS: u64 = 3;
+
+/// Maximum commands and bytes in deferred entries. A larger batch would save little more.
+pub(crate) const MAX_DEFERRED_COMMANDS: usize = 8;
+pub(crate) const MAX_DEFERRED_BYTES: usize = 64 << 10;
+
+// Deferral alone must not make the applier give up space.
+const _: () = assert!(2 * MAX_DEFERRED_COMMANDS <= BUSY_APPLIER_COMMANDS);
+
+/// Heartbeat intervals after a read in which a member defers no entries.
+pub(crate) const OBSERVED_HEARTBEATS: u64 = 5;
+
+/// Maximum time for which a reader waits for deferred entries, which usually take a fraction of a
+/// millisecond. An applier that needs longer would have lagged without the deferral too.
+pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(10);
+
+/// How often that reader checks whether the entries are applied.
+pub(crate) const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 /// Minimum time between two warnings about batches that were slow to apply.
 pub(crate) const SLOW_APPLY_LOG_INTERVAL: Duration = Duration::from_secs(1);

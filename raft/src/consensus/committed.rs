@@ -151,6 +151,11 @@ impl CommittedEntries {
         debug_assert!(!self.applying.is_empty() || self.applying_bytes == 0);
     }
 
+    /// Returns the jobs that the applier has not received yet.
+    pub(super) fn jobs(&self) -> &[ApplyJob] {
+        &self.jobs
+    }
+
     /// Moves the queued applier jobs to `out`.
     pub(super) fn take(&mut self, out: &mut TurnOutput) {
         out.apply.append(&mut self.jobs);

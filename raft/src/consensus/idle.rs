@@ -7,12 +7,10 @@ use super::replica::Replica;
 
 impl Replica {
     /// Returns how many of the next ticks the core may sleep through. It processes them before its
-    /// next input. Heartbeats, elections and lease expiry stay on time. Timeouts and reports can be
-    /// late by one and a half heartbeat intervals.
+    /// next input. Heartbeats, elections, lease expiry and deferred entries stay on time. Timeouts,
+    /// reports and the detection of a stuck disk can be late by one and a half heartbeat intervals.
     pub(crate) fn deferrable_ticks(&self) -> u64 {
-        let is_busy =
-            self.writes.out() > 0 || self.committed.is_applying() || self.reads.has_queued();
-        if is_busy || self.raft.leader() == INVALID_ID {
+        if self.reads.has_queued() || self.raft.leader() == INVALID_ID {
             return 0;
         }
         let raft = &self.raft;
@@ -24,15 +22,17 @@ impl Replica {
             // The leader's next heartbeat usually wakes the follower first.
             (interval + interval / 2).saturating_sub(raft.election_elapsed() as u64)
         };
-        until_due.saturating_sub(1)
+        let until_release = self.ticks_until_release().unwrap_or(u64::MAX);
+        until_due.min(until_release).saturating_sub(1)
     }
 
     /// Returns whether a client request waits for entries to be applied, so that the applier must
-    /// wake the Raft event loop. Other work waits for a tick at most.
+    /// wake the Raft event loop. Other work waits for the next turn.
     pub(crate) fn awaits_applier(&self) -> bool {
         self.reads.pending() > 0
             || self.admission.count() > 0
             || self.lessor.has_questions()
+            || self.reconfiguration.has_queued()
             || !self.takes_entries()
     }
 }

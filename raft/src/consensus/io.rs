@@ -27,6 +27,8 @@ pub(crate) enum TurnInput {
     /// A proposal with its client, or with `None` if the member itself proposes.
     Propose(Option<u64>, Proposal),
     Read(Responder<ReadView>),
+    /// A reader of the store waits for the [deferred](super::deferral) entries.
+    LocalRead,
     /// A client renews leases, or asks for their remaining time to live.
     Leases(LeaseRequest),
     /// A caller asks to be notified when this member begins to refuse reads and writes.

@@ -18,6 +18,7 @@
 //! | [`removal`] | which members say that this one was removed |
 //! | [`log_writes`] | log writes in flight, and the actions that wait for them |
 //! | [`committed`] | committed entries on their way to the applier |
+//! | [`deferral`] | whether these entries wait for more, because no client would notice |
 //! | [`snapshot_install`] | received snapshots until they are installed |
 //! | [`transfers`] | how much of the log other members still need |
 //! | [`state_comparison`] | whether the members' states are the same |
@@ -34,6 +35,7 @@
 mod admission;
 mod backpressure;
 mod committed;
+mod deferral;
 pub(crate) mod early_commit;
 mod elections;
 mod flow_control;

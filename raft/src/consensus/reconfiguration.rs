@@ -127,6 +127,11 @@ impl Reconfiguration {
         });
     }
 
+    /// Returns whether membership changes wait to be proposed or forwarded.
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
     fn is_queued(&self, origin: u64, number: u64) -> bool {
         let mut queued = self.queue.iter().map(|queued| &queued.tagged);
         queued.any(|tagged| (tagged.origin, tagged.number) == (origin, number))

@@ -18,6 +18,7 @@ use varve_types::ApiError;
 use super::admission::Admission;
 use super::backpressure::Backpressure;
 use super::committed::CommittedEntries;
+use super::deferral::Deferral;
 use super::early_commit::EarlyCommit;
 use super::elections;
 use super::health::{DiskWork, Health};
@@ -53,6 +54,7 @@ pub(crate) struct Replica {
     pub(crate) reconfiguration: Reconfiguration,
     pub(crate) writes: LogWrites,
     pub(super) committed: CommittedEntries,
+    pub(crate) deferral: Deferral,
     pub(super) install: SnapshotInstall,
     pub(super) comparison: StateComparison,
     pub(super) health: Health,
@@ -120,6 +122,7 @@ impl Replica {
             reconfiguration: Reconfiguration::new(incarnation, applied),
             writes: LogWrites::new(hard_state.clone()),
             committed: CommittedEntries::new(applied, settings.max_apply_bytes),
+            deferral: Deferral::default(),
             install: SnapshotInstall::new(marker.store),
             comparison: StateComparison::new(settings.corrupt_check_ticks),
             health: Health::default(),
@@ -156,6 +159,7 @@ impl Replica {
         match input {
             TurnInput::Propose(client, proposal) => self.propose(client, proposal),
             TurnInput::Read(responder) => self.read(responder),
+            TurnInput::LocalRead => self.note_read(),
             TurnInput::Leases(request) if self.reconfiguration.is_removed() => {
                 request.responder.refuse(ApiError::Stopped);
             }
@@ -251,6 +255,7 @@ impl Replica {
     }
 
     fn read(&mut self, responder: Responder<ReadView>) {
+        self.note_read();
         match self.refusal() {
             Some(error) => responder.refuse(error),
             None => self.reads.push(responder, self.raft.tick),
@@ -473,7 +478,7 @@ impl Replica {
         self.writes.offer_early_release(out)?;
         let submitted = out.writes.iter().map(|write| write.ticket);
         submitted.for_each(|ticket| self.stopwatch.writes(ticket));
-        self.committed.take(out);
+        self.release_jobs(out);
         self.reads.take_ready(self.raft.applied, &mut out.reads);
         out.fetches.append(&mut self.raft.log_mut().take_fetches());
         self.install.take_discarded(&mut out.discard);

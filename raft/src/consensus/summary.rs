@@ -9,6 +9,11 @@ impl Replica {
         self.proposals.pending().0 + self.admission.count()
     }
 
+    /// Returns the number of linearizable reads that wait at this member.
+    pub(crate) fn pending_reads(&self) -> usize {
+        self.reads.pending()
+    }
+
     /// Returns the state of the replica.
     pub(crate) fn status(&self) -> ReplicaStatus {
         let raft = &self.raft;
@@ -32,7 +37,7 @@ impl Replica {
             applied_index: raft.applied,
             leader_changes: self.leader_changes,
             pending_proposals: self.pending_proposals(),
-            pending_reads: self.reads.pending(),
+            pending_reads: self.pending_reads(),
             failed_proposals: self.proposals.failed,
             failed_reads: self.reads.failed,
             slow_reads: self.reads.slow,

@@ -10,7 +10,7 @@ use varve_engine::backend::Backend;
 use varve_engine::pipeline::Machine;
 use varve_types::ApiError;
 
-use crate::consensus::io::{ApplyJob, TurnInput};
+use crate::consensus::io::{AppliedLeases, ApplyJob, TurnInput};
 use crate::data_dir::meta;
 use crate::error::RaftError;
 use crate::node::recent_history::RecentHistory;
@@ -73,8 +73,9 @@ impl AppliedMember {
         }
         let shared = &self.shared;
         let applied_index = &shared.metrics.applied_index;
-        applied_index.fetch_max(batch.index, Ordering::Relaxed);
+        applied_index.fetch_max(batch.index, Ordering::Release);
         let is_news = batch.membership.is_some() || batch.has_new_auth;
+        let has_leases = !matches!(&batch.leases, AppliedLeases::Changed(it) if it.is_empty());
         let input = TurnInput::Applied {
             index: batch.index,
             membership: batch.membership,
@@ -85,6 +86,8 @@ impl AppliedMember {
         if is_news {
             shared.input(input);
             shared.observers.wake();
+        } else if has_leases {
+            shared.input(input); // a lease ages only once the core knows it
         } else {
             shared.report_progress(input);
         }

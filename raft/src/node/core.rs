@@ -24,10 +24,13 @@ use crate::node::clock::WallClock;
 use crate::node::maintenance::MaintenanceJob;
 use crate::node::polling::Polling;
 use crate::node::shared::Shared;
+use crate::node::watchers::WatchProbe;
 use crate::responder::ReadView;
 use crate::snapshot::outgoing::{Offer, Outgoing};
 use crate::transport::{SnapshotOutcome, Transport};
-use crate::tuning::{MAX_INPUTS_PER_TURN, MAX_TICKS_PER_TURN, SNAPSHOT_RESUME_TIMEOUT};
+use crate::tuning::{
+    BUSY_COMMANDS_PER_SECOND, MAX_INPUTS_PER_TURN, MAX_TICKS_PER_TURN, SNAPSHOT_RESUME_TIMEOUT,
+};
 
 /// The queues through which the replica's outputs reach the other tasks. Those tasks exit when the
 /// queues are dropped.
@@ -37,6 +40,7 @@ pub(crate) struct Outlets {
     pub(crate) fetch: Sender<Fetch>,
     pub(crate) maintenance: Sender<MaintenanceJob>,
     pub(crate) transport: Box<dyn Transport>,
+    pub(crate) is_watched: WatchProbe,
 }
 
 /// The Raft event loop, which owns and drives the replica.
@@ -56,6 +60,10 @@ pub(crate) struct Core {
     /// [`Replica::deferrable_ticks`].
     deferred_ticks: u32,
     pub(crate) polling: Polling,
+    /// The number of applied commands at the last sample.
+    sampled_commands: u64,
+    /// Whether the last sample found more than [`BUSY_COMMANDS_PER_SECOND`].
+    has_many_writes: bool,
     /// Outgoing snapshots that are kept so that an interrupted transfer can resume, by recipient id, each
     /// with its expiry tick.
     offers: HashMap<u64, (Arc<Offer>, u64)>,
@@ -92,10 +100,30 @@ impl Core {
             deferred_ticks: 0,
             needs_log_room: false,
             polling: Polling::default(),
+            sampled_commands: 0,
+            has_many_writes: false,
             offers: HashMap::new(),
             last_snapshot_id: incarnation,
             snapshot_chunk_bytes: config.snapshot_chunk_bytes,
         }
+    }
+
+    /// Returns whether inputs are so frequent that they should wait for the core's thread, and share
+    /// its turns.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.has_many_writes || self.replica.pending_reads() > 0
+    }
+
+    /// Measures the rate of the cluster's writes, once in each heartbeat interval.
+    fn sample_writes(&mut self) {
+        let ticks = self.replica.raft.settings.heartbeat_ticks;
+        if !self.replica.raft.tick.is_multiple_of(ticks) {
+            return;
+        }
+        let total = self.shared.metrics.commands_applied.load(Ordering::Relaxed);
+        let commands = total - std::mem::replace(&mut self.sampled_commands, total);
+        let seconds = self.tick.as_secs_f64() * ticks as f64;
+        self.has_many_writes = commands as f64 > seconds * BUSY_COMMANDS_PER_SECOND;
     }
 
     /// Passes an input to the replica, after the core's own bookkeeping.
@@ -137,6 +165,7 @@ impl Core {
                 // leases.
                 self.replica.raft.time = (self.clock)();
                 self.replica.set_lacks_space(self.shared.lacks_space());
+                self.sample_writes();
                 let now = self.replica.raft.tick;
                 let expired = self.offers.extract_if(|_, (_, until)| *until <= now);
                 let expired: Vec<_> = expired.map(|(_, offer)| offer).collect();
@@ -181,8 +210,12 @@ impl Core {
     /// [`NodeHandle::read`]: crate::NodeHandle::read
     pub(crate) fn poll(&mut self) -> Result<(), RaftError> {
         self.replica.raft.time = (self.clock)();
+        self.replica.deferral.is_watched = (self.outlets.is_watched)();
         self.replica.poll(&mut self.output)?;
         self.shared.set_status(&self.replica.status(), self.tick);
+        if let Some(index) = self.replica.deferred_index() {
+            self.shared.deferred_index.store(index, Ordering::SeqCst);
+        }
         self.shared
             .set_awaits_applier(self.replica.awaits_applier());
         Ok(())

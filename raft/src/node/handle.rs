@@ -60,7 +60,7 @@ impl NodeHandle {
         if !self.do_others_serve() || !version().has(Rule::CompressedTxns) {
             return None;
         }
-        self.view().compress(txn, plain_bytes)
+        self.applied_view().compress(txn, plain_bytes)
     }
 
     fn submit(&self, client: Option<u64>, proposal: Proposal) {
@@ -113,7 +113,16 @@ impl NodeHandle {
 
     /// Returns the newest state of this member, for serializable reads. It may be older than
     /// writes that other members acknowledged.
+    ///
+    /// If the node has [deferred](crate::Watchers::probe) committed entries, this first waits for them,
+    /// for 10 ms at most. So a responder must use [`NodeHandle::applied_view`].
     pub fn view(&self) -> Arc<View> {
+        self.shared.catch_up();
+        self.shared.view()
+    }
+
+    /// Returns the state of this member without the deferred entries, and so without a wait.
+    pub fn applied_view(&self) -> Arc<View> {
         self.shared.view()
     }
 
@@ -221,6 +230,7 @@ impl NodeHandle {
     /// Returns the node's state, for `endpoint status`.
     pub fn status(&self) -> Status {
         let shared = &*self.shared;
+        shared.catch_up();
         let mut errors = Vec::new();
         let leader = if shared.is_stopped.load(Ordering::Relaxed) {
             0

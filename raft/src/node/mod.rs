@@ -10,9 +10,9 @@
 //! | scrub | [`Scrub`] | the progress of the scrub | time, the disk |
 //!
 //! The server runs the core on a thread that also carries the messages of other members (see
-//! [`Node::start_with_core`]). Each thread has a queue, and no thread does the work of another
-//! one. They publish state for
-//! each other and for handles through [`shared::Shared`].
+//! [`Node::start_with_core`]). Each thread has a queue. No thread does the work of another one, except
+//! that the log thread may [run a turn](core_task) of that core. They publish state for each other and
+//! for handles through [`shared::Shared`].
 
 pub(crate) mod applier;
 mod batch;
@@ -104,7 +104,7 @@ impl Node {
 
     /// Like [`Node::start`], but the caller runs the core: it calls the core's `turn` repeatedly,
     /// including soon after each call of `wake_core`. The node stops only after its core is
-    /// dropped.
+    /// dropped. The log thread runs some turns too, and so calls `transport`.
     pub fn start_with_core(
         config: Config,
         transport: Box<dyn Transport>,

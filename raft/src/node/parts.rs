@@ -88,7 +88,7 @@ impl Parts {
         let replica = new_replica(settings, started.replayed, membership, &started.store)?;
         let core = Arc::clone(&shared);
         let (log, log_queue) = LogWriter::new(started.wal, LOG_IDLE_TIMEOUT, move |completion| {
-            core.input(persisted(completion));
+            core.input_and_run(persisted(completion));
         });
         let (apply, jobs) = channel::unbounded();
         let (fetch, fetches) = channel::unbounded();
@@ -99,6 +99,7 @@ impl Parts {
             fetch,
             maintenance,
             transport,
+            is_watched: watchers.probe(),
         };
         let shared_core = Arc::clone(&shared);
         let core = Core::new(

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use crossbeam::channel::Sender;
@@ -23,10 +23,12 @@ use crate::data_dir::summary_file::SummaryFile;
 use crate::error::RaftError;
 use crate::log::summary::LogSummary;
 use crate::membership::Membership;
+use crate::node::core_task::CoreSlot;
 use crate::node::metrics::Metrics;
 use crate::node::observers::Observers;
 use crate::snapshot::incoming::Loading;
 use crate::status::ReplicaStatus;
+use crate::tuning::{CATCH_UP_POLL_INTERVAL, CATCH_UP_TIMEOUT};
 
 /// The store in use.
 pub(crate) struct Current {
@@ -54,11 +56,14 @@ pub(crate) struct Shared {
     /// The sender of the Raft event loop's input queue.
     inputs: Sender<TurnInput>,
     wake_core: WakeCore,
+    pub(super) core: CoreSlot,
     /// Whether the Raft event loop has work that waits for entries to be applied.
     awaits_applier: AtomicBool,
     /// Whether the recent proposals came back to back from a few clients. If so, the apply thread clears
     /// the flag and [polls](super::polling) its queue before it sleeps, to save a wake-up.
     pub(crate) should_applier_poll: AtomicBool,
+    /// The last entry that the core has ever deferred, unless a reader has given up on it.
+    pub(crate) deferred_index: AtomicU64,
     pub(crate) observers: Observers,
     /// The store in use. The applier replaces it when it installs a snapshot.
     pub(crate) current: ArcSwap<Current>,
@@ -133,8 +138,10 @@ impl Shared {
             identity: started.identity,
             inputs,
             wake_core,
+            core: CoreSlot::default(),
             awaits_applier: AtomicBool::new(false),
             should_applier_poll: AtomicBool::new(false),
+            deferred_index: AtomicU64::new(0),
             observers: Observers::default(),
             current: ArcSwap::from_pointee(Current::of(&started.store, number)),
             membership: Arc::new(ArcSwap::new(Arc::clone(&started.membership))),
@@ -167,6 +174,19 @@ impl Shared {
         (self.wake_core)();
     }
 
+    /// Like [`Shared::input`], but [runs a quiet core](super::core_task) on the calling thread. The
+    /// caller must hold no lock that a responder takes.
+    pub(crate) fn input_and_run(&self, input: TurnInput) {
+        let _ = self.inputs.send(input);
+        if !self.core.try_turn(self) {
+            (self.wake_core)();
+        }
+    }
+
+    pub(super) fn has_inputs(&self) -> bool {
+        !self.inputs.is_empty()
+    }
+
     /// Queues the applier's report of a batch. Wakes the Raft event loop only if a request waits
     /// for the report. Otherwise the loop takes it with its next input or tick.
     pub(crate) fn report_progress(&self, applied: TurnInput) {
@@ -187,6 +207,35 @@ impl Shared {
     /// Returns the newest published state.
     pub(crate) fn view(&self) -> Arc<View> {
         self.current.load().reader.view()
+    }
+
+    /// Asks the core to release the entries that it has deferred. Returns the index of the last one,
+    /// or `None` if all are applied.
+    pub(crate) fn ask_for_deferred(&self) -> Option<u64> {
+        let deferred = self.deferred_index.load(Ordering::SeqCst);
+        if self.has_applied(deferred) {
+            return None;
+        }
+        self.input(TurnInput::LocalRead);
+        Some(deferred)
+    }
+
+    fn has_applied(&self, index: u64) -> bool {
+        index <= self.metrics.applied_index.load(Ordering::Acquire)
+    }
+
+    /// Waits until the entries that the core has deferred are applied, for [`CATCH_UP_TIMEOUT`] at most.
+    pub(crate) fn catch_up(&self) {
+        let Some(deferred) = self.ask_for_deferred() else {
+            return;
+        };
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        while !self.has_applied(deferred) && Instant::now() < deadline {
+            std::thread::sleep(CATCH_UP_POLL_INTERVAL);
+        }
+        // Later readers must not wait for an applier that is stuck.
+        let order = Ordering::SeqCst;
+        let _ = (self.deferred_index).compare_exchange(deferred, 0, order, order);
     }
 
     /// Publishes that the core has exited, and that this member is no longer the leader.

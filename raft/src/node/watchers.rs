@@ -8,11 +8,22 @@ use varve_types::ApiError;
 
 use crate::membership::change::Change;
 
+/// A function that returns whether there are watchers. Any thread may call it, and it must not block.
+pub type WatchProbe = Box<dyn Fn() -> bool + Send>;
+
 /// Receives the events of each applied batch, on the apply thread. No method may block.
 pub trait Watchers: Send {
     /// Returns whether there are watchers. If not, the events of the next batch are not
     /// collected, and [`Watchers::notify`] gets [`LiveEvents::ReadFromStore`].
     fn wanted(&self) -> bool;
+
+    /// Returns a function that tells the same as [`Watchers::wanted`]. While it returns false and no
+    /// client reads, the node applies the writes of other members in batches, and
+    /// [`NodeHandle::view`](crate::NodeHandle::view) may wait for one. By default, the node applies each
+    /// entry at once.
+    fn probe(&self) -> WatchProbe {
+        Box::new(|| true)
+    }
 
     /// Receives the events that became visible with `view`. After a snapshot from another member
     /// they are [`LiveEvents::ReadFromStore`], and the first revisions may be compacted.

@@ -92,7 +92,12 @@ impl World {
         let deletes = |step: &Step| matches!(step, Step::Delete { .. });
         match action {
             _ if action.is_serializable() => {
+                // The reader does not wait, as if its catch-up had timed out.
+                let is_behind = node.handle.shared.ask_for_deferred().is_some();
                 let outcome = requests::read(&node.view(), action);
+                if is_behind {
+                    self.count("deferred entries released for a reader");
+                }
                 self.response(number, outcome);
             }
             Action::Script { steps, .. } if steps.iter().any(deletes) && self.rng.chance(20) => {

@@ -27,7 +27,7 @@ use crate::node::metrics::Metrics;
 use crate::node::parts::{Parts, Surroundings};
 use crate::node::snapshot_receiver::SnapshotReceiver;
 use crate::node::state_machine::StateMachine;
-use crate::node::watchers::Watchers;
+use crate::node::watchers::{WatchProbe, Watchers};
 use crate::transport::{SnapshotOutcome, SnapshotStream, Transport};
 
 /// A batch of events, and the store after it.
@@ -35,19 +35,29 @@ type Notification = (LiveEvents, Arc<View>);
 
 /// Receives the applier's watch events, and tells the applier which revision a slow reader protects
 /// from compaction.
-struct Feed(Inbox<Notification>, Arc<AtomicI64>);
+struct Feed {
+    notifications: Inbox<Notification>,
+    held: Arc<AtomicI64>,
+    /// Whether the core is told of watches. The events are checked either way.
+    is_watched: bool,
+}
 
 impl Watchers for Feed {
     fn wanted(&self) -> bool {
         true
     }
 
+    fn probe(&self) -> WatchProbe {
+        let is_watched = self.is_watched;
+        Box::new(move || is_watched)
+    }
+
     fn notify(&mut self, events: LiveEvents, view: Arc<View>) {
-        self.0.push((events, view));
+        self.notifications.push((events, view));
     }
 
     fn oldest_needed(&mut self, _compacted: i64, _now: Instant) -> i64 {
-        self.1.load(Ordering::Relaxed)
+        self.held.load(Ordering::Relaxed)
     }
 }
 
@@ -176,7 +186,11 @@ impl SimNode {
                 ..WalConfig::default()
             },
             transport: Box::new(Outbox(sent.clone())),
-            watchers: Box::new(Feed(notifications.clone(), Arc::clone(&held))),
+            watchers: Box::new(Feed {
+                notifications: notifications.clone(),
+                held: Arc::clone(&held),
+                is_watched: incarnation.is_multiple_of(4),
+            }),
             wake_core: Arc::new(move || woken.store(true, Ordering::Relaxed)),
             clock: Arc::new(move || clock.load(Ordering::Relaxed)),
             now,
@@ -240,6 +254,10 @@ impl SimNode {
 
     pub(super) fn has_inputs(&self) -> bool {
         !self.parts.core.inputs.is_empty()
+    }
+
+    pub(super) fn is_quiet(&self) -> bool {
+        !self.parts.core.is_busy()
     }
 
     pub(super) fn is_woken(&self) -> bool {
@@ -393,7 +411,7 @@ impl SimNode {
     }
 
     pub(super) fn view(&self) -> Arc<View> {
-        self.handle.view()
+        self.handle.applied_view()
     }
 
     pub(super) fn members(&self) -> Arc<Membership> {

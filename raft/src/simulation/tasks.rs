@@ -133,6 +133,11 @@ impl World {
         if waits {
             self.schedule.after(500_000, Event::SyncEnd(id, life));
         }
+        let is_quiet = self.node(id).is_some_and(SimNode::is_quiet);
+        if is_quiet && self.rng.chance(50) {
+            self.count("turn run by the log's thread");
+            self.turn(id);
+        }
     }
 
     /// Runs a member's applier and checks the state that it reached.

@@ -13,11 +13,18 @@ use varve_engine::pipeline::{Next, Task};
 use varve_engine::wal::WalConfig;
 use varve_types::{Command, LeaseGrantRequest, PutRequest};
 
+use crate::consensus::io::TurnInput;
+use crate::node::core_task::CoreTask;
 use crate::node::parts::{Parts, Surroundings};
 use crate::node::settings;
+use crate::tuning::CATCH_UP_TIMEOUT;
 use crate::{Config, NoTransport, NodeHandle, Proposal, Responder};
 
 const TICK: Duration = Duration::from_millis(10);
+
+fn put() -> Command<'static> {
+    Command::Put(PutRequest::new(b"k", b"v"))
+}
 
 struct Sleeper {
     parts: Parts,
@@ -79,9 +86,9 @@ impl Sleeper {
             .propose(Proposal::of(command, Responder::new(drop)));
     }
 
-    /// Commits a put without applying it.
-    fn commit_put(&mut self) {
-        self.propose(&Command::Put(PutRequest::new(b"k", b"v")));
+    /// Commits a command without applying it.
+    fn commit(&mut self, command: &Command<'_>) {
+        self.propose(command);
         self.parts.core.turn(self.now).unwrap();
         self.parts.log.turn(self.now).unwrap();
         self.parts.core.turn(self.now).unwrap();
@@ -130,13 +137,97 @@ fn a_lease_renewed_while_the_raft_thread_sleeps_expires_on_time() {
 #[test]
 fn the_applier_wakes_the_raft_thread_only_if_a_request_is_waiting_for_entries_to_be_applied() {
     let mut sleeper = Sleeper::start();
-    sleeper.commit_put();
+    sleeper.commit(&put());
     assert!(!sleeper.apply());
-    sleeper.commit_put();
+    sleeper.commit(&put());
     sleeper.handle.leases(vec![7], false, Responder::new(drop));
-    assert_eq!(
-        sleeper.parts.core.turn(sleeper.now).unwrap(),
-        Next::Within(TICK)
-    );
+    sleeper.parts.core.turn(sleeper.now).unwrap();
     assert!(sleeper.apply());
+}
+
+#[test]
+fn the_applier_wakes_the_raft_thread_for_a_new_lease() {
+    let mut sleeper = Sleeper::start();
+    sleeper.commit(&Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 2 }));
+    assert!(sleeper.apply());
+}
+
+#[test]
+fn a_write_in_flight_adds_no_wake_up_for_a_tick() {
+    let mut sleeper = Sleeper::start();
+    sleeper.propose(&put());
+    for _ in 0..2 {
+        let next = sleeper.parts.core.turn(sleeper.now).unwrap();
+        assert_eq!(next, Next::Within(10 * TICK));
+        sleeper.parts.log.turn(sleeper.now).unwrap();
+    }
+}
+
+#[test]
+fn the_core_is_busy_only_while_writes_are_frequent() {
+    let mut sleeper = Sleeper::start();
+    for (puts, is_busy) in [(100, false), (300, true), (100, false)] {
+        (0..puts).for_each(|_| sleeper.propose(&put()));
+        sleeper.settle();
+        sleeper.now += 10 * TICK;
+        sleeper.settle();
+        assert_eq!(sleeper.parts.core.is_busy(), is_busy);
+    }
+}
+
+#[test]
+fn a_reader_waits_only_once_for_deferred_entries_that_are_never_applied() {
+    let mut sleeper = Sleeper::start();
+    let shared = Arc::clone(&sleeper.handle.shared);
+    shared.deferred_index.store(100, Relaxed);
+    let started = Instant::now();
+    sleeper.handle.view();
+    assert!(started.elapsed() >= CATCH_UP_TIMEOUT);
+    assert!(matches!(
+        sleeper.parts.core.inputs.try_recv(),
+        Ok(TurnInput::LocalRead)
+    ));
+    sleeper.settle();
+    sleeper.handle.view();
+    assert!(sleeper.parts.core.inputs.is_empty());
+}
+
+/// Returns how often the completion of a write wakes the core's thread, and whether it leaves the
+/// write committed. `meanwhile` runs after the core has submitted the write.
+fn complete_write(meanwhile: impl FnOnce(&NodeHandle)) -> (u32, bool) {
+    let Sleeper {
+        parts,
+        handle,
+        wakes,
+        now,
+    } = Sleeper::start();
+    let Parts {
+        core,
+        mut log,
+        applier: _applier,
+        ..
+    } = parts;
+    let (ended, _) = crossbeam::channel::bounded(0);
+    let mut task = CoreTask::new(core, Arc::clone(&handle.shared), ended);
+    handle.propose(Proposal::of(&put(), Responder::new(drop)));
+    task.turn().unwrap();
+    meanwhile(&handle);
+    let before = wakes.load(Relaxed);
+    log.turn(now).unwrap();
+    let status = handle.status();
+    (
+        wakes.load(Relaxed) - before,
+        status.commit_index == status.last_index,
+    )
+}
+
+#[test]
+fn the_log_thread_commits_a_write_without_waking_the_raft_thread() {
+    assert_eq!(complete_write(|_| ()), (0, true));
+}
+
+#[test]
+fn the_log_thread_wakes_the_raft_thread_if_its_turn_stops_the_node() {
+    let stop = |handle: &NodeHandle| handle.shared.input(TurnInput::Stop);
+    assert_eq!(complete_write(stop), (1, false));
 }

@@ -1,6 +1,7 @@
 //! Tests that need several modules.
 
 mod apply;
+mod deferral;
 mod durability;
 mod failover;
 mod hostile;

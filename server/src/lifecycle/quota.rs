@@ -25,7 +25,7 @@ pub(super) async fn report(service: Arc<Service>) {
     let mut last_compaction = None::<Instant>;
     loop {
         let members = service.node.members();
-        let view = service.node.view();
+        let view = service.node.applied_view();
         let now = Instant::now();
         let limit = members.quota().map_or(0, |quota| quota.bytes);
         let in_use = if members.history_gives_way() {

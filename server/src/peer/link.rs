@@ -4,16 +4,15 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use varve_client::Backoff;
 use varve_client::tls::Stream;
-use varve_protocol::peer::{Channel, MessagesWriter, Refusal};
+use varve_protocol::peer::{Channel, Refusal};
 use varve_types::ClusterVersion;
 
 use super::TransportState;
-use super::compression::FramePacker;
+use super::frame_writer::FrameWriter;
 use super::handshake::{PeerError, connect};
 use super::liveness::{self, Pings, ping_ticks};
 use super::thread::adopt;
@@ -26,10 +25,8 @@ use crate::tuning::{
 
 /// Limit of queued messages per member, in bytes. The largest entry fits, and heartbeats beside it.
 const MAX_QUEUED_BYTES: usize = varve_raft::MAX_PROPOSAL_BYTES + (2 << 20);
-/// Size in bytes at which a frame takes no further Raft messages, so that the receiver can start on it.
-const FRAME_BYTES: usize = 1 << 20;
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Queue {
     messages: Vec<Bytes>,
     bytes: usize,
@@ -38,10 +35,11 @@ struct Queue {
     closed: bool,
     /// Whether the peer's URLs have changed, so that the sending task must reconnect.
     moved: bool,
+    /// The connection, while the sending task has nothing to write.
+    idle: Option<Box<FrameWriter>>,
 }
 
 /// The queued messages for one member, and the task that sends them.
-#[derive(Debug)]
 pub(super) struct PeerLink {
     queue: Mutex<Queue>,
     wake: Notify,
@@ -69,9 +67,20 @@ impl PeerLink {
         self.queue.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    /// Queues messages. Drops them if the queue is full.
+    /// Writes short messages at once if the connection is idle, and otherwise queues them. Drops them
+    /// if the queue is full.
     pub(super) fn push(&self, messages: Vec<Bytes>) {
         let mut queue = self.lock();
+        if queue.messages.is_empty()
+            && !queue.dropped
+            && let Some(writer) = &mut queue.idle
+            && writer.try_write(&messages)
+        {
+            if !writer.is_flushed() {
+                self.wake.notify_one();
+            }
+            return;
+        }
         for message in messages {
             if queue.bytes + message.len() > MAX_QUEUED_BYTES {
                 queue.dropped = true;
@@ -183,7 +192,7 @@ impl PeerLink {
     /// Sends until the connection breaks, stays unanswered, or the link is closed.
     async fn serve(
         &self,
-        shared: &TransportState,
+        shared: &Arc<TransportState>,
         to: u64,
         stream: Stream,
         follows: ClusterVersion,
@@ -191,13 +200,16 @@ impl PeerLink {
         let (input, output) = tokio::io::split(stream);
         let pings = Pings::default();
         let timeout = liveness::answer_timeout(follows, shared.election_timeout);
-        tokio::select! {
+        let writer = Box::new(FrameWriter::new(shared, to, follows, output));
+        let ended = tokio::select! {
             biased;
             // This branch comes first, because the member may have sent its reason for closing the
             // connection.
             Err(error) = pings.await_answers(input, &self.peer, timeout) => Err(error),
-            ended = self.send(shared, to, output, follows, &pings) => ended,
-        }
+            ended = self.send(shared, to, writer, &pings) => ended,
+        };
+        self.lock().idle = None;
+        ended
     }
 
     /// Writes messages and pings until the link is closed. A write may take any time, because a
@@ -206,44 +218,27 @@ impl PeerLink {
         &self,
         shared: &TransportState,
         to: u64,
-        mut output: WriteHalf<Stream>,
-        follows: ClusterVersion,
+        mut writer: Box<FrameWriter>,
         pings: &Pings,
     ) -> Result<(), PeerError> {
-        let mut out = Vec::new();
-        let mut packer = FramePacker::paced();
         let mut ticks = ping_ticks();
         self.wake.notify_one();
         loop {
-            tokio::select! {
-                _ = ticks.tick() => {
-                    pings.ask(&mut output).await?;
-                    continue;
-                }
-                () = self.wake.notified() => {}
-            }
+            self.lock().idle = Some(writer);
+            let is_ping_due = tokio::select! {
+                _ = ticks.tick() => true,
+                () = self.wake.notified() => false,
+            };
             let queued = self.take_queued();
+            writer = queued.idle.expect("only this task takes the writer");
+            writer.flush().await?;
+            if is_ping_due {
+                pings.ask(writer.stream()).await?;
+            }
             if queued.dropped {
                 shared.unreachable(to);
             }
-            shared.check_follows(follows)?;
-            let mut messages = queued.messages.iter();
-            while push_frame(&mut messages, &mut out) {
-                let frame = shared.packed(&mut packer, &out);
-                let started = Instant::now();
-                output.write_all(frame).await?;
-                output.flush().await?;
-                add(&self.peer.sent_bytes, frame.len() as u64);
-                add(&shared.metrics.peer_sent_frames, 1);
-                shared.metrics.peer_times.note(to, Some(started.elapsed()));
-                // Yield to the Raft replica explicitly. A frame that compresses well never fills
-                // the socket buffer, so its write does not yield.
-                if frame.len() < out.len() && out.len() >= FRAME_BYTES {
-                    tokio::task::yield_now().await;
-                }
-                out.clear();
-            }
-            out.shrink_to(4 * FRAME_BYTES);
+            writer.write(&queued.messages).await?;
             // A closed link returns only after sending its queue, so a removed member learns of its
             // removal.
             if queued.closed {
@@ -282,21 +277,6 @@ async fn connect_elsewhere(
     Ok((stream, follows))
 }
 
-/// Appends a frame with the next messages to `out`. Returns whether there were any.
-fn push_frame(messages: &mut std::slice::Iter<'_, Bytes>, out: &mut Vec<u8>) -> bool {
-    if messages.as_slice().is_empty() {
-        return false;
-    }
-    let mut writer = MessagesWriter::new(out);
-    while writer.len() < FRAME_BYTES
-        && let Some(message) = messages.next()
-    {
-        writer.push(|out| out.extend_from_slice(message));
-    }
-    writer.finish();
-    true
-}
-
 /// Shortens the delay by up to half, so that members do not all reconnect to a restarted
 /// member at the same time. The hash is seeded per process.
 fn jittered(delay: Duration, salt: u64) -> Duration {
@@ -307,39 +287,75 @@ fn jittered(delay: Duration, salt: u64) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use tokio::net::TcpSocket;
+    use tokio::runtime::Handle;
     use varve_protocol::peer::PeerFrame;
-    use varve_protocol::{DEFAULT_PEER_LIMIT, Decoder};
 
     use super::*;
+    use crate::net::tls::Dialer;
+    use crate::peer::Peers;
+    use crate::peer::handshake::FrameReader;
 
-    #[test]
-    fn peer_messages_that_span_several_frames_are_all_decoded_in_order() {
-        let messages: Vec<_> = (0..40_u8).map(|i| Bytes::from(vec![i; 100_000])).collect();
-        let mut bytes = Vec::new();
-        let mut left = messages.iter();
-        while push_frame(&mut left, &mut bytes) {}
-        let mut buffer = bytes.as_slice().into();
-        let mut decoder = Decoder::new(DEFAULT_PEER_LIMIT);
-        let mut received = Vec::new();
-        let mut frames = 0;
-        while let Some(frame) = decoder.next_owned(&mut buffer).unwrap() {
-            frames += 1;
-            match PeerFrame::decode(frame.header.opcode, &frame.body).unwrap() {
-                PeerFrame::Messages(found) => received.extend(found.map(<[u8]>::to_vec)),
-                other => panic!("{other:?}"),
-            }
+    fn unconnected() -> PeerLink {
+        PeerLink {
+            queue: Mutex::default(),
+            wake: Notify::new(),
+            peer: Arc::default(),
         }
-        assert!(frames > 2);
-        assert_eq!(received, messages);
+    }
+
+    #[tokio::test]
+    async fn messages_keep_their_order_if_a_direct_write_fills_the_socket() {
+        let listener = TcpSocket::new_v4().unwrap();
+        listener.set_recv_buffer_size(16 << 10).unwrap();
+        listener.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = listener.listen(1).unwrap();
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_send_buffer_size(16 << 10).unwrap();
+        let socket = socket.connect(listener.local_addr().unwrap()).await;
+        let mut reader = FrameReader::new(listener.accept().await.unwrap().0);
+
+        let runtime = Handle::current();
+        let patience = Duration::from_secs(60);
+        let dialer = Dialer::default();
+        let peers = Peers::new(
+            runtime.clone(),
+            runtime,
+            Arc::default(),
+            dialer,
+            0,
+            patience,
+            false,
+        );
+        let link = unconnected();
+        let stream = Stream::Plain(socket.unwrap());
+        let sending = link.serve(&peers.shared, 2, stream, ClusterVersion::NEWEST);
+        let messages: Vec<_> = (0..100_u8).map(|i| Bytes::from(vec![i; 9999])).collect();
+        let receiving = async {
+            reader.next().await.unwrap(); // the first ping
+            // The sending task cannot run during this loop.
+            messages.iter().for_each(|it| link.push(vec![it.clone()]));
+            assert!((1..messages.len()).contains(&link.lock().messages.len()));
+            let mut received = Vec::new();
+            while received.len() < messages.len() {
+                let frame = reader.next().await.unwrap().unwrap();
+                if let Ok(PeerFrame::Messages(found)) =
+                    PeerFrame::decode(frame.header.opcode, &frame.body)
+                {
+                    received.extend(found.map(<[u8]>::to_vec));
+                }
+            }
+            assert!(received == messages);
+        };
+        tokio::select! {
+            ended = sending => panic!("{ended:?}"),
+            () = receiving => {}
+        }
     }
 
     #[test]
     fn a_full_send_queue_to_a_peer_drops_messages_and_counts_them_as_failures() {
-        let link = PeerLink {
-            queue: Mutex::default(),
-            wake: Notify::new(),
-            peer: Arc::default(),
-        };
+        let link = unconnected();
         let message = Bytes::from(vec![0; 8 << 20]);
         link.push(vec![message; 6]);
         assert_eq!(link.lock().messages.len(), 4);

@@ -19,6 +19,7 @@
 
 mod accept;
 mod compression;
+mod frame_writer;
 mod handshake;
 mod link;
 mod liveness;

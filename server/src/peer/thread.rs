@@ -10,6 +10,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Notify, oneshot};
@@ -92,16 +93,21 @@ impl CoreThread {
 
 async fn run(mut core: CoreTask, wake: Arc<Notify>) {
     loop {
-        let is_busy = core.has_inputs();
+        // This turn takes the inputs of all wake-ups so far.
+        let _ = wake.notified().now_or_never();
+        let had_inputs = core.has_inputs();
         let Some(limit) = core.turn() else {
             return;
         };
         let spin = if core.should_poll() {
-            SPIN_BEFORE_SLEEP
+            SPIN_BEFORE_SLEEP.min(limit)
         } else {
             Duration::ZERO
         };
-        if !(is_busy && poll(&mut core, spin.min(limit)).await) {
+        let expects_more = !spin.is_zero() || core.is_busy();
+        if limit.is_zero() {
+            poll(&mut core, Duration::ZERO).await;
+        } else if !(had_inputs && expects_more && poll(&mut core, spin).await) {
             let _ = tokio::time::timeout(limit, wake.notified()).await;
         }
     }

@@ -6,7 +6,7 @@
 //!
 //! Waking a task from another thread wakes two runtime threads: one runs the task, and wakes a
 //! second one to look for more work. A readable pipe wakes only the thread that polls the sockets.
-//! So the wake-up of a single client goes through a pipe.
+//! So the wake-up of a single client, or of the hub of watches, goes through a pipe.
 
 use std::cell::RefCell;
 use std::io::{self, PipeWriter, Write};

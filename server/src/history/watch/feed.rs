@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use varve_engine::mvcc::{LiveEvents, View};
-use varve_raft::{Change, Watchers};
+use varve_raft::{Change, WatchProbe, Watchers};
 use varve_types::ApiError;
 
 use super::Hub;
@@ -50,8 +50,13 @@ impl Watchers for Feed {
         self.hub.watchers() > 0
     }
 
+    fn probe(&self) -> WatchProbe {
+        let hub = Arc::clone(&self.hub);
+        Box::new(move || hub.watchers() > 0)
+    }
+
     fn notify(&mut self, events: LiveEvents, _view: Arc<View>) {
-        self.hub.take(events);
+        self.courier.together(|| self.hub.take(events));
     }
 
     fn answer(&mut self, answer_all: &mut dyn FnMut()) {

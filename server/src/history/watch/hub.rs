@@ -29,6 +29,7 @@ use super::Subscriber;
 use super::interest::{Interest, OwnedRange};
 use super::ring::Ring;
 use super::source::EventSource;
+use crate::runtime::wakes;
 use crate::tuning::HISTORY_READER_TIMEOUT;
 
 /// Maximum bytes of events that are queued to be matched against the open watches.
@@ -93,7 +94,7 @@ struct WatchTable {
 /// their connections.
 pub struct Hub {
     queue: Mutex<Queue>,
-    wake: Notify,
+    wake: Arc<Notify>,
     table: Mutex<WatchTable>,
     count: AtomicUsize,
     max_watches: usize,
@@ -104,7 +105,7 @@ impl Hub {
     pub fn new(max_watches: u32) -> Arc<Self> {
         Arc::new(Self {
             queue: Mutex::default(),
-            wake: Notify::new(),
+            wake: Arc::default(),
             table: Mutex::default(),
             count: AtomicUsize::new(0),
             max_watches: max_watches as usize,
@@ -299,7 +300,8 @@ impl Hub {
         };
         self.queue().push(item);
         if watched {
-            self.wake.notify_one();
+            let wake = Arc::clone(&self.wake);
+            wakes::soon(move || wake.notify_one());
         }
     }
 
