@@ -299,9 +299,9 @@ pub(crate) const AWAITED_BATCH_COMMANDS: u64 = 64;
 /// real clusters, a batch has one or a few.
 pub(crate) const BUSY_APPLIER_COMMANDS: usize = 16;
 
-/// Ticks for which a member on which no client waits collects committed entries into one batch: 30 ms
-/// by default.
-pub(crate) const DEFERRAL_TICKS: u64 = 3;
+/// Microseconds for which a member on which no client waits collects committed entries into one batch.
+/// They are rounded down to whole ticks.
+pub(crate) const DEFERRAL_MICROS: u64 = 30_000;
 
 /// Maximum commands and bytes in deferred entries. A larger batch would save little more.
 pub(crate) const MAX_DEFERRED_COMMANDS: usize = 8;
@@ -314,7 +314,7 @@ const _: () = assert!(2 * MAX_DEFERRED_COMMANDS <= BUSY_APPLIER_COMMANDS);
 pub(crate) const OBSERVED_HEARTBEATS: u64 = 5;
 
 /// Maximum time for which a reader waits for deferred entries, which usually take a fraction of a
-/// millisecond. An applier that needs longer would have lagged without the deferral too.
+/// millisecond. The reader then gets an older state, as from any member that lags.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// How often that reader checks whether the entries are applied.

@@ -2,20 +2,20 @@
 //! a batch costs more than most entries do (`papers/light-load.md`).
 //!
 //! A member is *observed* while it has a watch, and for a while after a read. Otherwise it passes the
-//! writes of other members to its applier at most once in [`DEFERRAL_TICKS`].
+//! writes of other members to its applier at most once in [`DEFERRAL_MICROS`].
 //!
 //! # Invariants
 //! 1. No client notices a deferral. A read first [catches up](crate::NodeHandle::view), and the
-//!    deferred entries change only keys.
-//! 2. An entry is deferred for at most [`DEFERRAL_TICKS`], and the first one after a pause not at all.
+//!    deferred entries change only a few keys.
+//! 2. An entry is deferred for at most [`DEFERRAL_MICROS`], and the first one after a pause not at all.
 
-use varve_types::opcode;
+use varve_types::{Command, RequestOp, opcode};
 
 use super::io::{ApplyJob, EntryData, ToApply, TurnOutput};
 use super::replica::Replica;
 use crate::log::entry;
 use crate::tuning::{
-    DEFERRAL_TICKS, MAX_DEFERRED_BYTES, MAX_DEFERRED_COMMANDS, OBSERVED_HEARTBEATS,
+    DEFERRAL_MICROS, MAX_DEFERRED_BYTES, MAX_DEFERRED_COMMANDS, OBSERVED_HEARTBEATS,
 };
 
 /// The state that decides whether committed entries wait for more.
@@ -27,6 +27,15 @@ pub(crate) struct Deferral {
     read_until: u64,
     /// The tick from which the applier gets its next jobs at once.
     due_at: u64,
+    deferred: Tally,
+}
+
+/// The size of the deferred jobs.
+#[derive(Default)]
+struct Tally {
+    jobs: usize,
+    commands: usize,
+    bytes: usize,
 }
 
 impl Replica {
@@ -41,6 +50,7 @@ impl Replica {
             is_watched,
             read_until,
             due_at,
+            ..
         } = self.deferral;
         !is_watched && (read_until..due_at).contains(&self.raft.tick) && !self.awaits_applier()
     }
@@ -48,10 +58,11 @@ impl Replica {
     /// Moves the applier's jobs to `out`, unless they may wait for more.
     pub(super) fn release_jobs(&mut self, out: &mut TurnOutput) {
         let jobs = self.committed.jobs();
-        if jobs.is_empty() || self.may_defer() && may_wait(jobs) {
+        if jobs.is_empty() || self.may_defer() && self.deferral.deferred.admits(jobs) {
             return;
         }
-        self.deferral.due_at = self.raft.tick + DEFERRAL_TICKS;
+        self.deferral.deferred = Tally::default();
+        self.deferral.due_at = self.raft.tick + DEFERRAL_MICROS / self.raft.settings.tick_micros;
         self.committed.take(out);
     }
 
@@ -70,11 +81,15 @@ impl Replica {
     }
 }
 
-/// Returns whether `jobs` are a few short writes of keys that no client of this member has proposed.
-fn may_wait(jobs: &[ApplyJob]) -> bool {
-    let mut commands = 0;
-    let mut bytes = 0;
-    for job in jobs {
+impl Tally {
+    /// Counts the new ones among `jobs`. Returns whether all are a few short writes that no client of
+    /// this member has proposed.
+    fn admits(&mut self, jobs: &[ApplyJob]) -> bool {
+        let counted = std::mem::replace(&mut self.jobs, jobs.len());
+        jobs[counted..].iter().all(|job| self.admits_job(job))
+    }
+
+    fn admits_job(&mut self, job: &ApplyJob) -> bool {
         let ApplyJob::Entry(ToApply {
             data: EntryData::Here(data),
             responders,
@@ -84,23 +99,36 @@ fn may_wait(jobs: &[ApplyJob]) -> bool {
         else {
             return false;
         };
-        bytes += data.len();
-        if !responders.is_empty() || data.is_empty() || bytes > MAX_DEFERRED_BYTES {
+        self.bytes += data.len();
+        if !responders.is_empty() || data.is_empty() || self.bytes > MAX_DEFERRED_BYTES {
             return false;
         }
-        for (opcode, _) in entry::commands_in(data).filter(|(it, _)| *it != opcode::CALLER) {
-            commands += 1;
-            if commands > MAX_DEFERRED_COMMANDS || !writes_only_keys(opcode) {
-                return false;
-            }
-        }
+        let mut commands = entry::commands_in(data).filter(|(it, _)| *it != opcode::CALLER);
+        commands.all(|(opcode, body)| {
+            self.commands += 1;
+            self.commands <= MAX_DEFERRED_COMMANDS && writes_single_keys(opcode, body)
+        })
     }
-    true
 }
 
-fn writes_only_keys(opcode: u8) -> bool {
-    matches!(
-        opcode,
-        opcode::PUT | opcode::DELETE_RANGE | opcode::TXN | opcode::COMPRESSED_TXN
-    )
+/// Returns whether a command changes only the keys that it names, and so is soon applied.
+fn writes_single_keys(opcode: u8, body: &[u8]) -> bool {
+    // The success branch of a compressed transaction has only puts.
+    if matches!(opcode, opcode::PUT | opcode::COMPRESSED_TXN) {
+        return true;
+    }
+    match Command::decode_body(opcode, body) {
+        Ok(Command::DeleteRange(delete)) => delete.range_end.is_empty(),
+        Ok(Command::Txn(txn)) => txn.success.iter().chain(&txn.failure).all(names_one_key),
+        _ => false,
+    }
+}
+
+fn names_one_key(operation: &RequestOp<'_>) -> bool {
+    match operation {
+        RequestOp::Put(_) => true,
+        RequestOp::Range(range) => range.range_end.is_empty(),
+        RequestOp::DeleteRange(delete) => delete.range_end.is_empty(),
+        RequestOp::Txn(_) => false,
+    }
 }

@@ -26,13 +26,14 @@ impl Replica {
         until_due.min(until_release).saturating_sub(1)
     }
 
-    /// Returns whether a client request waits for entries to be applied, so that the applier must
+    /// Returns whether a request or a comparison waits for entries to be applied, so that the applier must
     /// wake the Raft event loop. Other work waits for the next turn.
     pub(crate) fn awaits_applier(&self) -> bool {
         self.reads.pending() > 0
             || self.admission.count() > 0
             || self.lessor.has_questions()
             || self.reconfiguration.has_queued()
+            || self.comparison.is_waiting()
             || !self.takes_entries()
     }
 }

@@ -270,9 +270,7 @@ impl Replica {
         self.quick_election.tick(&self.raft, is_fit);
         self.ask_if_removed();
         self.reconfiguration.tick(&mut self.raft);
-        if let Some(alarm) = self.comparison.tick(&mut self.raft) {
-            self.proposals.push(alarm, self.raft.tick);
-        }
+        self.comparison.tick(&self.raft, self.committed.handed());
         self.lessor.tick(&mut self.raft);
         if self.may_append() {
             self.lessor.end_due_leases(&mut self.raft);
@@ -451,6 +449,9 @@ impl Replica {
 
     /// Collects the pending log writes, messages, applier jobs and ready reads in `out`.
     pub(crate) fn poll(&mut self, out: &mut TurnOutput) -> Result<(), RaftError> {
+        if let Some(alarm) = self.comparison.poll(&mut self.raft) {
+            self.proposals.push(alarm, self.raft.tick);
+        }
         loop {
             if self.quick_election.is_due && self.may_win_election() {
                 self.quick_election.campaign(&mut self.raft);

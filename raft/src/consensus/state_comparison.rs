@@ -80,7 +80,7 @@ impl StateMark {
         Bytes::from(out)
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         reader.u8("message kind")?;
         let index = reader.u64("index")?;
@@ -128,6 +128,9 @@ pub(super) struct StateComparison {
     /// The tick of the next comparison of state hashes. A new leader begins one within an election timeout,
     /// however long the interval is.
     due_at: u64,
+    /// The index that a due comparison waits for the applier to reach. With an older mark, the others would
+    /// have applied past it, and could not compare [all of their state](StateHash::unversioned).
+    awaited: Option<u64>,
     checks: u64,
     /// The number of state hashes that other members have returned to this one while it led.
     pub(super) answers: u64,
@@ -221,23 +224,35 @@ fn vote(states: &BTreeMap<u64, StateHash>, voters: &[u64]) -> RoundVerdict {
 }
 
 impl StateComparison {
-    /// Runs the periodic comparison. Called once per tick. Returns an alarm to propose, if one is
-    /// due.
-    pub(super) fn tick(&mut self, raft: &mut RaftNode) -> Option<Proposal> {
+    /// Schedules the periodic comparison. Called once per tick, with the index of the last committed
+    /// entry that is on its way to the applier.
+    pub(super) fn tick(&mut self, raft: &RaftNode, handed: u64) {
         if !raft.is_leader() {
             self.rounds.clear();
             self.unclear_rounds = 0;
+            self.awaited = None;
             self.due_at = raft.tick + self.interval_ticks.min(raft.settings.election_ticks);
-            return None;
+            return;
         }
         if self.interval_ticks == 0 || raft.tick < self.due_at || self.newest.index == 0 {
-            return None;
+            return;
         }
         self.due_at = raft.tick.saturating_add(self.interval_ticks);
-        let own_id = raft.own_id();
-        if raft.membership.members().all(|member| member.id == own_id) {
-            return None;
+        if raft.membership.members().any(|it| it.id != raft.own_id()) {
+            // A comparison waits for a slow applier only until the next one is due.
+            self.awaited = Some(if self.is_waiting() { 0 } else { handed });
         }
+    }
+
+    /// Returns whether a comparison waits for the applier.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.awaited.is_some()
+    }
+
+    /// Begins a comparison if one is due. Returns an alarm to propose, if one is due.
+    pub(super) fn poll(&mut self, raft: &mut RaftNode) -> Option<Proposal> {
+        (self.awaited).take_if(|index| raft.is_leader() && *index <= self.newest.index)?;
+        let own_id = raft.own_id();
         let mark = self.newest;
         raft.send_to_others(&mark.encode(wire::STATE));
         let round = Round {

@@ -213,11 +213,16 @@ impl Core {
         self.replica.deferral.is_watched = (self.outlets.is_watched)();
         self.replica.poll(&mut self.output)?;
         self.shared.set_status(&self.replica.status(), self.tick);
-        if let Some(index) = self.replica.deferred_index() {
+        let deferred = self.replica.deferred_index();
+        if let Some(index) = deferred {
             self.shared.deferred_index.store(index, Ordering::SeqCst);
         }
         self.shared
             .set_awaits_applier(self.replica.awaits_applier());
+        // A watch that was opened during this turn may have missed that index.
+        if deferred.is_some() && (self.outlets.is_watched)() {
+            self.shared.input(TurnInput::LocalRead);
+        }
         Ok(())
     }
 

@@ -1,17 +1,22 @@
-//! When a follower keeps committed entries from its applier.
+//! When a member keeps committed entries from its applier.
 
 use raft::eraftpb::{Entry, MessageType};
-use varve_types::{Command, LeaseGrantRequest, PutRequest};
+use varve_types::{
+    Command, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,
+};
 
-use super::durability::{append, deliver, member_of_three, message};
+use super::durability::{append, deliver, leader, member_of_three, message};
 use super::member::Member;
 use crate::consensus::io::TurnInput;
+use crate::consensus::state_comparison::StateMark;
 use crate::log::entry;
 use crate::responder::{Proposal, Responder};
 use crate::tuning::{
-    DEFERRAL_TICKS, MAX_DEFERRED_BYTES, MAX_DEFERRED_COMMANDS, OBSERVED_HEARTBEATS,
+    DEFERRAL_MICROS, MAX_DEFERRED_BYTES, MAX_DEFERRED_COMMANDS, OBSERVED_HEARTBEATS,
 };
 use crate::wire;
+
+const DEFERRAL_TICKS: u64 = 3;
 
 /// A follower that has just applied an entry.
 struct Follower {
@@ -24,6 +29,15 @@ fn proposal_of(command: &Command<'_>) -> Proposal {
     Proposal::of(command, Responder::new(drop))
 }
 
+fn entry_of(proposer: u64, command: &Command<'_>) -> Entry {
+    let commands = proposal_of(command).commands;
+    let proposals = [(&commands[..], 1)].into_iter();
+    Entry {
+        data: entry::encode(proposer, 1, proposals, 0),
+        ..Entry::default()
+    }
+}
+
 fn put(value: &[u8]) -> Command<'_> {
     Command::Put(PutRequest::new(b"k", value))
 }
@@ -31,6 +45,7 @@ fn put(value: &[u8]) -> Command<'_> {
 impl Follower {
     fn start() -> Self {
         let (mut member, id, [leader, _]) = member_of_three();
+        member.replica.raft.settings.tick_micros = DEFERRAL_MICROS / DEFERRAL_TICKS;
         let mut first = append(leader, id, 2);
         first.commit = 2;
         deliver(&mut member, &first);
@@ -56,12 +71,7 @@ impl Follower {
 
     /// Commits a write of one of the leader's clients.
     fn commit(&mut self, command: &Command<'_>) {
-        let commands = proposal_of(command).commands;
-        let proposals = [(&commands[..], 1)].into_iter();
-        self.commit_entry(Entry {
-            data: entry::encode(self.leader, 1, proposals, 0),
-            ..Entry::default()
-        });
+        self.commit_entry(entry_of(self.leader, command));
     }
 
     fn step(&mut self, input: TurnInput) {
@@ -107,7 +117,21 @@ fn many_or_long_writes_and_other_commands_end_a_deferral() {
 
     let long = vec![0; MAX_DEFERRED_BYTES];
     let grant = Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 5 });
-    for command in [put(&long), grant] {
+    let range = DeleteRangeRequest {
+        key: b"a",
+        range_end: b"z",
+        ..DeleteRangeRequest::default()
+    };
+    let txn = TxnRequest {
+        failure: vec![RequestOp::DeleteRange(range)],
+        ..TxnRequest::default()
+    };
+    for command in [
+        put(&long),
+        grant,
+        Command::DeleteRange(range),
+        Command::Txn(txn),
+    ] {
         follower.commit(&put(b"v"));
         follower.commit(&command);
         assert_eq!(follower.apply(), 2);
@@ -152,4 +176,31 @@ fn a_read_ends_a_deferral_and_prevents_further_ones_for_a_while() {
         follower.commit(&put(b"v"));
         assert_eq!(follower.apply(), usize::from(!is_local));
     }
+}
+
+#[test]
+fn a_leader_applies_its_deferred_entries_before_it_compares_the_states() {
+    let (mut member, id, others) = member_of_three();
+    leader(&mut member, id, others);
+    member.replica.raft.settings.tick_micros = DEFERRAL_MICROS / 100;
+    let commit_all = |member: &mut Member| {
+        member.settle();
+        let mut answer = message(MessageType::MsgAppendResponse, others[0], id, 2);
+        answer.index = member.replica.raft.last_index();
+        deliver(member, &answer);
+        member.settle();
+    };
+    commit_all(&mut member);
+    let mut proposal = message(MessageType::MsgPropose, others[0], id, 0);
+    proposal.entries.push(entry_of(others[0], &put(b"v")));
+    deliver(&mut member, &proposal);
+    commit_all(&mut member);
+    let deferred = member.replica.deferred_index().unwrap();
+    let mark = (0..10).find_map(|_| {
+        member.apply();
+        member.step(TurnInput::Tick);
+        let mut sent = member.poll().messages.into_iter().flat_map(|(_, it)| it);
+        sent.find(|it| it[0] == wire::STATE)
+    });
+    assert_eq!(StateMark::decode(&mark.unwrap()).unwrap().index, deferred);
 }

@@ -104,7 +104,7 @@ impl Transport for Alone {
     fn send_snapshot(&mut self, _to: u64, _stream: Box<dyn SnapshotStream>) {}
 }
 
-/// The log thread wakes the core after each write, which the test uses to make it panic.
+/// While a read waits, the log thread wakes the core after a write, which the test uses to make it panic.
 #[test]
 fn a_panic_on_the_log_thread_stops_the_node() {
     let mut cluster = Cluster::start(1, |_| {});
@@ -120,6 +120,7 @@ fn a_panic_on_the_log_thread_stops_the_node() {
     let config = member.config.clone();
     let started = Node::start_with_core(config, Box::new(Alone), Box::new(()), wake_core);
     let (mut core, node) = started.unwrap();
+    node.handle().read(Responder::new(drop));
     let core = std::thread::spawn(move || {
         while core.turn().is_some() {
             std::thread::sleep(Duration::from_millis(1));

@@ -15,9 +15,9 @@ use crate::tuning::{
     LINK_PACKING_PAUSE,
 };
 
-/// Minimum length in bytes of a frame body that is compressed. A shorter frame still takes one packet,
-/// and its entry is mostly a delta already.
-const MIN_BODY_BYTES: usize = 1024;
+/// Minimum length in bytes of a frame body that is compressed. Heartbeats and acknowledgements are
+/// shorter.
+const MIN_BODY_BYTES: usize = 256;
 /// The byte offset of the opcode in a frame header.
 const OPCODE_AT: usize = 3;
 
@@ -114,7 +114,7 @@ mod tests {
             vec![2; 10],
             vec![1; 3 << 20],
             vec![3; 5 << 20],
-            vec![4; 1100],
+            vec![4; 300],
         ];
         let mut packer = FramePacker::default();
         let mut wire = Vec::new();
