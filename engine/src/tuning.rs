@@ -382,6 +382,10 @@ pub(crate) const SWEEP_STEP_ENTRIES: usize = 512;
 /// A sweep that puts a value again counts one more entry for each this many bytes.
 pub(crate) const SWEEP_ENTRY_BYTES: usize = 4096;
 
+/// The free space that the conversion of an older store needs, in percent of that store. It writes all
+/// values again, faster than garbage collection frees their old places. The rest is left for new writes.
+pub(crate) const CONVERSION_ROOM_PERCENT: u64 = 150;
+
 // ---- Values in leaves ----
 
 /// Maximum combined bytes of key and value for which `Batch::put_near` keeps the value in its leaf.

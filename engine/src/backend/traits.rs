@@ -143,6 +143,12 @@ pub trait Backend: Send + Sync {
         false
     }
 
+    /// Returns the free bytes of the store's disk, or `u64::MAX` if they are unknown. Optional work
+    /// that needs much space waits until it fits.
+    fn free_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
     /// Whether the engine needs a checkpoint, for example to free pages. `has_time` says that a
     /// checkpoint would not slow down writers now: see [`CheckpointPace`](super::CheckpointPace).
     fn wants_checkpoint(&self, _has_time: bool) -> bool {

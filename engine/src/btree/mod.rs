@@ -212,6 +212,10 @@ impl Backend for Btree {
         self.store.space().is_on_reserve(self.store.page_file())
     }
 
+    fn free_bytes(&self) -> u64 {
+        self.store.page_file().free_bytes()
+    }
+
     fn wants_vacuum(&self, idle: bool) -> bool {
         self.store.space().wants_vacuum(idle)
     }

@@ -259,6 +259,11 @@ pub trait File: Send + Sync + std::fmt::Debug {
         Ok(())
     }
 
+    /// Returns the bytes by which the file can grow, as [`Disk::free_bytes`] does.
+    fn free_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
     /// Sets the length. New bytes are zero.
     ///
     /// # Errors

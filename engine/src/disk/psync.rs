@@ -440,6 +440,10 @@ impl File for SystemFile {
         room.map_err(|e| self.fail("overwrite", 0, e))
     }
 
+    fn free_bytes(&self) -> u64 {
+        free_space::free_bytes(self.path()).unwrap_or(u64::MAX)
+    }
+
     fn unlock(&self) {
         if self.is_locked {
             // Unlocking a locked file cannot fail.

@@ -77,6 +77,7 @@ impl Backend for RecordedBackend {
         fn wants_checkpoint(&self, has_time: bool) -> bool;
         fn checkpoint_reason(&self, has_time: bool) -> Option<CheckpointReason>;
         fn lacks_room(&self) -> bool;
+        fn free_bytes(&self) -> u64;
         fn wants_vacuum(&self, idle: bool) -> bool;
         fn start_vacuum(&self, extent: VacuumExtent);
         fn vacuums(&self) -> bool;

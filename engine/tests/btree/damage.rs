@@ -343,6 +343,43 @@ fn decoding_mutated_pages_never_panics() {
 }
 
 #[test]
+fn a_leaf_fills_up_and_empties_beside_a_damaged_neighbour() {
+    const TREE: TreeId = TreeId(1);
+    let key = |number: u16, child: u16| [number.to_be_bytes(), child.to_be_bytes()].concat();
+    let disk = new_disk(false);
+    let store = open(&disk).expect("a new store");
+    let mut batch = store.begin().expect("a batch");
+    for number in 0..1000 {
+        let value = if number == 500 { [b'!'; 40] } else { [0; 40] };
+        batch.put(TREE, &key(number, 0), &value).expect("put");
+    }
+    batch.publish(Applied::default()).expect("publish");
+    store.checkpoint().expect("checkpoint");
+    drop(store);
+    let bytes = bytes_of(&disk);
+    let marked = bytes.windows(40).position(|it| it == [b'!'; 40]);
+    let marked = marked.expect("the value") as u64;
+    disk.corrupt(path(), marked, 1).expect("the file");
+
+    let store = open(&disk).expect("opens");
+    let snapshot = store.snapshot().expect("a snapshot");
+    let is_lost = |number: &u16| snapshot.get(TREE, &key(*number, 0)).is_err();
+    let (lost, intact): (Vec<_>, Vec<_>) = (0..1000).partition(is_lost);
+    let beside = [lost[0] - 2, lost[lost.len() - 1] + 1];
+    let added = beside.map(|number| (1..500).map(move |child| key(number, child)));
+    let added = Vec::from_iter(added.into_iter().flatten());
+    let mut batch = store.begin().expect("a batch");
+    for key in &added {
+        batch.put(TREE, key, &[0; 40]).expect("a put beside damage");
+    }
+    let old = intact[1..].iter().map(|number| key(*number, 0));
+    for key in old.chain(added) {
+        assert!(batch.delete(TREE, &key).expect("a deletion beside damage"));
+    }
+    batch.publish(Applied::default()).expect("publish");
+}
+
+#[test]
 fn an_undamaged_store_agrees_with_the_model_in_a_random_run() {
     let disk = new_disk(false);
     let steps: Vec<Operation> = operations(9, 1500, KeyShape::Mixed { max: 1920 }, 400, true);

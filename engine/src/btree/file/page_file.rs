@@ -199,6 +199,11 @@ impl PageFile {
         self.file.check_room().map_err(disk_error)
     }
 
+    /// Returns the bytes by which the file can grow on its disk.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.file.free_bytes()
+    }
+
     /// Grows the file by at least `pages` pages. Fails if the disk, the address space or the file is full.
     pub(crate) fn grow(&self, pages: u64, claim: Claim) -> Result<()> {
         let _busy = Activity::FileGrowth.begin();

@@ -69,10 +69,25 @@ pub(crate) fn fix_child(
         pages.page_mut(parent).remove_cell(index);
         return Ok(true);
     }
-    if index + 1 < count && try_merge(pages, parent, index, MERGED_BYTES)? {
+    if index + 1 < count && merge_with(pages, parent, index, index + 1)? {
         return Ok(true);
     }
-    Ok(index > 0 && try_merge(pages, parent, index - 1, MERGED_BYTES)?)
+    Ok(index > 0 && merge_with(pages, parent, index, index - 1)?)
+}
+
+/// Merges child `index` with the child `neighbour`, if they fit. A damaged neighbour is left alone,
+/// because the deletion does not need it.
+fn merge_with(
+    pages: &mut BatchPages<'_>,
+    parent: PageNumber,
+    index: usize,
+    neighbour: usize,
+) -> Result<bool> {
+    let number = pages.page(parent)?.child_page(neighbour);
+    if pages.page(number).is_err_and(|error| error.is_damage()) {
+        return Ok(false);
+    }
+    try_merge(pages, parent, index.min(neighbour), MERGED_BYTES)
 }
 
 /// Merges children `index` and `index + 1`. Returns false if they would take more than `most_bytes`.

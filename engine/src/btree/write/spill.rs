@@ -92,7 +92,11 @@ fn choose(pages: &BatchPages<'_>, parent: PathStep) -> Result<Option<usize>> {
         match branch.child_page(index) {
             // Reading this neighbour from the disk would cost more time than sharing saves.
             page if pages.is_absent(page) => Ok(0),
-            page => Ok(pages.page(page)?.total_free()),
+            page => match pages.page(page) {
+                // The write does not need a damaged neighbour, so it must not fail.
+                Err(error) if error.is_damage() => Ok(0),
+                page => Ok(page?.total_free()),
+            },
         }
     };
     let right = Some(parent.index + 1).filter(|index| *index < branch.count());

@@ -199,6 +199,10 @@ impl Weighter<BaseId, Base> for ByMemory {
     }
 }
 
+pub(super) fn invalid(id: BaseId) -> BackendError {
+    corrupt(format!("base {id} is invalid"))
+}
+
 pub(super) fn lost_value() -> BackendError {
     corrupt("a value is lost, because it came as a delta from a damaged version")
 }
@@ -326,17 +330,16 @@ impl<R: Read + ?Sized> Loader<'_, R> {
     }
 
     fn decode(&self, id: BaseId, stored: Cow<'_, [u8]>, most_ancestors: u8) -> Result<Base> {
-        let invalid = || corrupt(format!("base {id} is invalid"));
         let parent = match parent_of(&stored) {
             Some(0) => None,
             Some(parent) if parent < id && most_ancestors > 0 => {
                 Some(self.load(parent, most_ancestors - 1)?)
             }
-            _ => return Err(invalid()),
+            _ => return Err(invalid(id)),
         };
         let decoded = Base::decode(id, stored, parent.as_ref());
         let decoded = decoded.filter(|(it, _)| it.ancestors <= MAX_ANCESTORS);
-        let (base, was_compressed) = decoded.ok_or_else(invalid)?;
+        let (base, was_compressed) = decoded.ok_or_else(|| invalid(id))?;
         // The page cache holds an uncompressed base already.
         if was_compressed {
             self.cache.insert(base.clone());

@@ -563,6 +563,7 @@ impl Backend for Engine {
         fn wants_checkpoint(&self, has_time: bool) -> bool;
         fn checkpoint(&self) -> Result<Applied>;
         fn lacks_room(&self) -> bool;
+        fn free_bytes(&self) -> u64;
         fn truncate_step(&self, max_bytes: u64) -> Result<bool>;
         fn stats(&self) -> Stats;
         fn scrub_step(&self, budget_bytes: u64) -> ScrubStep;

@@ -51,6 +51,10 @@ impl File for SimFile {
         &self.path
     }
 
+    fn free_bytes(&self) -> u64 {
+        crate::disk::Disk::free_bytes(&self.disk, &self.path)
+    }
+
     fn len(&self) -> Result<u64> {
         Ok(self.disk.lock().files[self.inode].content.len() as u64)
     }

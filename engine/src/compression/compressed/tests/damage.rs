@@ -52,6 +52,25 @@ fn no_bad_page_hits_a_widely_shared_base_and_its_copy() {
 }
 
 #[test]
+fn a_base_that_decays_after_its_first_read_spoils_neither_its_copy_nor_later_values() {
+    for keys in [1, MAX_UNCOPIED_KEYS + 1, MIN_APART_COPY_KEYS + 1] {
+        let bench = Bench::new(Method::Delta);
+        let put = |key: u8| bench.put(&[key], &object(0, key.into()));
+        (0..keys).for_each(put);
+        // The engine's checksums accept these bytes, as they do in a page that was verified before.
+        let mut base = bench.stored(OWN_TREE, &bases::key_of(1));
+        base[500] ^= 1;
+        change(&*bench.engine, |batch| {
+            batch.put(OWN_TREE, &bases::key_of(1), &base).unwrap();
+        });
+        (keys..200).for_each(put);
+        let bench = bench.reopened();
+        let lost = (0..200).filter(|key| bench.get(&[*key]).is_err()).count();
+        assert!(lost <= MAX_UNCOPIED_KEYS.into(), "{keys} keys: {lost}");
+    }
+}
+
+#[test]
 fn a_store_opens_and_takes_values_although_the_leaf_of_its_ledger_or_newest_base_is_damaged() {
     for is_ledger in [true, false] {
         let disk = SimDisk::new();
@@ -166,15 +185,15 @@ fn a_base_gets_a_copy_with_its_third_key_and_loses_it_with_its_last() {
     assert_eq!((bench.bases(), bench.copies()), (0, 0));
 }
 
-#[test]
-fn a_sweep_adds_the_headers_and_copies_that_an_older_store_lacks() {
+/// Returns a store without headers and copies, as release 0.4.0 has written it.
+fn older_store(disk: &SimDisk) -> Bench {
     let old = Bench::on(Arc::new(Memory::new()), Method::Delta);
     (0..=MAX_UNCOPIED_KEYS).for_each(|key| old.put(&[key], &object(0, key.into())));
     let former = [object(0, 9), noise(150, 256, 1)].concat();
     change(&*old.store, |batch| {
         batch.put(HISTORY, b"former", &former).unwrap()
     });
-    let bench = Bench::new(Method::Delta);
+    let bench = open(disk, None);
     change(&*bench.engine, |batch| {
         for tree in [NEWEST, HISTORY, OWN_TREE] {
             let visit = &mut |key: &[u8], stored: &[u8]| {
@@ -187,7 +206,29 @@ fn a_sweep_adds_the_headers_and_copies_that_an_older_store_lacks() {
         }
         assert!(batch.delete(OWN_TREE, &bases::key_of_copy(1)).unwrap());
     });
-    let bench = bench.reopened();
+    bench.reopened()
+}
+
+#[test]
+fn an_older_store_is_converted_only_once_its_disk_has_room() {
+    let disk = SimDisk::new();
+    let bench = older_store(&disk);
+    let is_converted = || has_plain_sums(&*bench.store.snapshot().unwrap()).unwrap();
+    disk.set_capacity(Some(disk.used_bytes() + bench.store.stats().used_bytes));
+    bench
+        .store
+        .start_vacuum(VacuumExtent::Spare { idle: false });
+    bench.finish_vacuum();
+    assert!(!is_converted() && !bench.store.wants_vacuum(false));
+    assert_eq!(bench.copies(), 0);
+    disk.set_capacity(None);
+    bench.vacuum();
+    assert!(is_converted());
+}
+
+#[test]
+fn a_sweep_adds_the_headers_and_copies_that_an_older_store_lacks() {
+    let bench = older_store(&SimDisk::new());
     assert!(!has_plain_sums(&*bench.store.snapshot().unwrap()).unwrap());
     assert!(bench.store.wants_vacuum(false));
     bench

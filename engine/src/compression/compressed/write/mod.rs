@@ -194,6 +194,10 @@ impl<'b> CompressedBatch<'b> {
                 if !origin.bases.contains(&id) {
                     let keys = self.writer.encoder.share(id);
                     self.copy_base(id, keys)?;
+                    // The copy reads the stored base, which may turn out to be damaged.
+                    if self.engine.findings() != self.writer.findings {
+                        return Ok(None);
+                    }
                 }
                 (base.header, delta)
             }
@@ -237,10 +241,15 @@ impl<'b> CompressedBatch<'b> {
             Ok(Some(_)) if is_apart && keys.is_power_of_two() => false,
             _ => return Ok(()),
         };
-        let Ok(Some(stored)) = inner.get(OWN_TREE, &bases::key_of(id)) else {
+        if !matches!(inner.get(OWN_TREE, &bases::key_of(id)), Ok(Some(_))) {
+            return Ok(());
+        }
+        // The engine verifies a page only once, so only the base's own checksum shows later damage.
+        let layer = &self.engine.layer;
+        let Some(stored) = layer.cache.intact_form(&**inner, id) else {
+            layer.note_if_damage(&bases::invalid(id));
             return Ok(());
         };
-        let stored = stored.into_owned();
         if is_apart {
             inner.put_apart(OWN_TREE, &key, &stored)?;
         } else {

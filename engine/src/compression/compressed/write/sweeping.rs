@@ -9,7 +9,7 @@ use crate::compression::compressed::bases::{self, BaseId};
 use crate::compression::compressed::sweep::{Findings, Marks, Place};
 use crate::compression::compressed::{Engine, OWN_TREE};
 use crate::threads::lock;
-use crate::tuning::{MAX_SWEEP_STEP_PUTS, SWEEP_STEP_ENTRIES};
+use crate::tuning::{CONVERSION_ROOM_PERCENT, MAX_SWEEP_STEP_PUTS, SWEEP_STEP_ENTRIES};
 
 /// A running sweep of unused bases.
 pub(super) struct Sweep {
@@ -21,6 +21,8 @@ pub(super) struct Sweep {
     puts: usize,
     /// Whether to start the engine's vacuum of all free space when this sweep has finished.
     then_vacuum: bool,
+    /// Whether an older store stays without its headers and copies, because they might fill the disk.
+    postpones_conversion: bool,
 }
 
 impl Writer {
@@ -67,7 +69,8 @@ impl CompressedBatch<'_> {
         sweep.puts -= puts;
         let budget = SWEEP_STEP_ENTRIES + 2 * puts;
         let has_room = !self.engine.inner.lacks_room();
-        place.adds_headers &= self.keeps_headers && has_room;
+        let may_grow = has_room && !sweep.postpones_conversion;
+        place.adds_headers &= self.keeps_headers && may_grow;
         place.repairs = has_room && self.engine.findings() > 0;
         let findings = match place.step(&self.store, &mut sweep.marks, budget) {
             Err(error) if error.is_damage() => {
@@ -80,7 +83,7 @@ impl CompressedBatch<'_> {
         for (tree, key) in findings.doubtful {
             place.adds_headers &= self.put_again(tree, &key, place.adds_headers)?;
         }
-        for (id, keys) in findings.shared.into_iter().filter(|_| has_room) {
+        for (id, keys) in findings.shared.into_iter().filter(|_| may_grow) {
             self.copy_base(id, keys)?;
         }
         self.store.inner.use_reserve();
@@ -120,6 +123,20 @@ impl CompressedBatch<'_> {
         Ok(true)
     }
 
+    /// Returns whether the disk has room to write all values again. Warns if it has not.
+    fn has_room_to_convert(&self) -> bool {
+        let inner = &self.engine.inner;
+        let needed = inner.stats().used_bytes * CONVERSION_ROOM_PERCENT / 100;
+        let has_room = !self.keeps_headers || inner.free_bytes() >= needed;
+        if !has_room {
+            tracing::warn!(
+                "postponing the conversion of the store's deltas: free {} MB on its disk, and restart or defragment",
+                needed.div_ceil(1_000_000)
+            );
+        }
+        has_room
+    }
+
     /// Begins a sweep if one is requested, and none is under way.
     fn begin_sweep(&mut self) {
         let mut sweeps = lock(&self.engine.sweeps);
@@ -128,8 +145,10 @@ impl CompressedBatch<'_> {
         }
         sweeps.is_running = true;
         sweeps.has_begun = true;
+        let place = Place::new(&self.ledger.unwrap_or_default());
         self.writer.sweep = Some(Sweep {
-            place: Place::new(&self.ledger.unwrap_or_default()),
+            postpones_conversion: place.adds_headers && !self.has_room_to_convert(),
+            place,
             marks: Marks::default(),
             puts: 0,
             then_vacuum: std::mem::take(&mut sweeps.then_vacuum),
