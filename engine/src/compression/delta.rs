@@ -16,6 +16,7 @@
 use std::cell::RefCell;
 use std::ops::Range;
 
+use super::scratch::with_scratch;
 use crate::tuning::MAX_BASE_BYTES;
 use crate::varint;
 
@@ -37,7 +38,7 @@ pub(crate) fn diff(base: &[u8], value: &[u8], head: usize, limit: usize) -> Opti
     if base.len() > MAX_BASE_BYTES {
         return None;
     }
-    DIFFER.with_borrow_mut(|differ| differ.diff(base, value, head, limit))
+    with_scratch(&DIFFER, |differ| differ.diff(base, value, head, limit))
 }
 
 /// Computes deltas, and reuses its hash table between them.

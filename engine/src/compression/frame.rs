@@ -4,6 +4,7 @@ use std::cell::RefCell;
 
 use zstd::zstd_safe::{CCtx, DCtx, compress_bound};
 
+use super::scratch::with_scratch;
 use crate::tuning::ZSTD_LEVEL;
 
 thread_local! {
@@ -14,7 +15,7 @@ thread_local! {
 /// Returns the frame of `value`, or `None` if zstd fails.
 pub(crate) fn pack(value: &[u8]) -> Option<Vec<u8>> {
     let mut frame = Vec::with_capacity(compress_bound(value.len()));
-    let packed = COMPRESSOR.with_borrow_mut(|it| it.compress(&mut frame, value, ZSTD_LEVEL));
+    let packed = with_scratch(&COMPRESSOR, |it| it.compress(&mut frame, value, ZSTD_LEVEL));
     packed.ok().map(|_| frame)
 }
 
@@ -23,7 +24,7 @@ pub(crate) fn pack(value: &[u8]) -> Option<Vec<u8>> {
 pub(crate) fn unpack(frame: &[u8], most: usize, out: &mut Vec<u8>) -> Option<()> {
     let start = out.len();
     out.resize(start + most, 0);
-    let written = DECOMPRESSOR.with_borrow_mut(|it| it.decompress(&mut out[start..], frame));
+    let written = with_scratch(&DECOMPRESSOR, |it| it.decompress(&mut out[start..], frame));
     out.truncate(start + written.unwrap_or(0));
     written.ok().map(drop)
 }

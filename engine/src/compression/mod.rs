@@ -5,6 +5,7 @@ mod backoff;
 pub mod compressed;
 pub(crate) mod delta;
 pub(crate) mod frame;
+mod scratch;
 mod stream;
 
 pub use backoff::Backoff;

@@ -255,6 +255,11 @@ impl<T> Gate<T> {
         if !lock(&self.flow).unsynced.is_due(now) {
             return Ok(());
         }
+        self.try_log_unsynced()
+    }
+
+    /// Queues the commits without a sync for the log, unless a transaction is open.
+    pub(super) fn try_log_unsynced(&self) -> Result<()> {
         let turn = self.turns.try_shared();
         turn.map_or(Ok(()), |_turn| self.log_unsynced())
     }
@@ -335,7 +340,9 @@ impl<T> Gate<T> {
     pub(super) fn checkpoint_reason(&self) -> Option<CheckpointReason> {
         let waiting = self.backend.stats().checkpoint_bytes;
         let flow = lock(&self.flow);
-        let reason = if self.is_log_due(&flow) {
+        // On a full disk, a log of small segments can run out of space long before it is due.
+        let lacks_space = self.log.low_space.load(Ordering::Relaxed) > 0;
+        let reason = if lacks_space || self.is_log_due(&flow) {
             Some(CheckpointReason::FullLog)
         } else {
             (waiting >= flow.room_bytes).then_some(CheckpointReason::HeldPages)

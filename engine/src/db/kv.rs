@@ -310,8 +310,10 @@ impl Kv {
     /// Those [of writes](super::DbError#errors-of-writes), and a full disk.
     pub fn vacuum(&self) -> Result<()> {
         let gate = self.store.gate();
-        // If the commits without a sync were logged later, the vacuum would take them for new writes.
-        gate.turns.shared().and_then(|_turn| gate.log_unsynced())?;
+        gate.turns.check()?;
+        // If the commits without a sync were logged later, the vacuum would take them for new writes. It
+        // must not wait for a turn, whose holder may wait for the space that it frees.
+        gate.try_log_unsynced()?;
         gate.await_earlier_batches();
         self.store.vacuum()
     }

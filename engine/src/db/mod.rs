@@ -9,7 +9,8 @@
 //!
 //! Both databases have a [write-ahead log](crate::wal) in front of a
 //! [storage engine](crate::backend). A write returns when it is durable in the log. Checkpoints
-//! make the store durable from time to time.
+//! make the store durable from time to time. A lone writer logs and applies its write on its own
+//! thread, which needs 64 KiB of stack.
 //!
 //! ```
 //! use varve_engine::db::{Db, Options, WriteBatch};

@@ -250,8 +250,9 @@ impl<T: Send + 'static> OpenStore<T> {
             }
             None => Ok(false),
         };
-        if shrink(0)? {
-            let turn = self.gate.turns.shared()?;
+        if shrink(0)?
+            && let Some(turn) = self.gate.turns.try_shared()
+        {
             drop(self.gate.submit(&WriteBatch::new(), false)?);
             drop(turn);
             self.gate.await_earlier_batches();

@@ -101,6 +101,7 @@ impl<'k> Transaction<'k> {
     /// one before a commit that survives. They become durable with the next [`commit`](Self::commit) or
     /// [write](Kv::write), even an empty one, with a checkpoint, and when the store is closed or dropped. The
     /// store also syncs them by itself after about a second, or when the transaction that is open then ends.
+    /// A checkpoint of the engine `memory` writes nothing, and so does not count.
     ///
     /// A transaction with over 1 MiB of changes is synced anyway, and so is one that meets a long log.
     /// While the disk has no room for the log, only a checkpoint makes the commits durable. Closing tries

@@ -448,3 +448,26 @@ fn a_compaction_counts_the_bases_of_replaced_and_deleted_values_of_any_size_as_d
         }
     }
 }
+
+#[test]
+fn a_thread_that_exits_can_write_and_read_deltas_in_a_destructor() {
+    struct Last(std::sync::Arc<Kv>);
+    impl Drop for Last {
+        fn drop(&mut self) {
+            for number in [2, 70] {
+                self.0.put(b"last", &object(number)).unwrap();
+            }
+        }
+    }
+    thread_local!(static LAST: std::cell::OnceCell<Last> = const { std::cell::OnceCell::new() });
+    let dir = tempfile::tempdir().unwrap();
+    let kv = std::sync::Arc::new(Kv::open(dir.path(), with_deltas()).unwrap());
+    let own = kv.clone();
+    let work = move || {
+        // Destructors run in the reverse order of the first uses.
+        LAST.with(|last| drop(last.set(Last(own.clone()))));
+        (0..2).for_each(|number| own.put(b"first", &object(number)).unwrap());
+    };
+    std::thread::spawn(work).join().unwrap();
+    assert_eq!(kv.get(b"last").unwrap(), Some(object(70)));
+}

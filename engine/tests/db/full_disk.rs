@@ -135,3 +135,40 @@ fn behind_a_batch_that_never_finds_space_a_load_fails_and_a_backup_succeeds() {
         assert_eq!(kv.iter().unwrap().count(), 1);
     }
 }
+
+#[test]
+fn deletions_go_on_if_the_disk_fills_after_a_vacuum_has_shrunk_the_log() {
+    let disk = SimDisk::new();
+    let kv = kv_on(&disk).unwrap();
+    kv.write(&puts(0..6000, 12)).unwrap();
+    kv.vacuum().unwrap();
+    disk.set_capacity(Some(disk.used_bytes()));
+    for number in 0..300 {
+        let mut batch = WriteBatch::new();
+        let key = format!("key/{number:08}");
+        batch.delete(key.as_bytes()).unwrap();
+        assert!(ends(&kv.submit(&batch).unwrap(), 60), "{number}");
+    }
+}
+
+#[test]
+fn a_vacuum_does_not_wait_for_a_transaction_that_waits_for_space() {
+    let disk = SimDisk::new();
+    let kv = kv_on(&disk).unwrap();
+    kv.put(b"before", b"").unwrap();
+    disk.set_capacity(Some(disk.used_bytes()));
+    let pending = kv.submit(&puts(0..6000, 12)).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| drop(kv.begin_write().unwrap()));
+        std::thread::sleep(Duration::from_millis(50));
+        let vacuum = scope.spawn(|| kv.vacuum());
+        let due = Instant::now() + Duration::from_secs(60);
+        while !vacuum.is_finished() && Instant::now() < due {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let has_ended = vacuum.is_finished();
+        disk.set_capacity(None);
+        assert!(has_ended);
+    });
+    pending.wait().unwrap();
+}
