@@ -23,7 +23,7 @@ use crate::methods::{self, EncodedReply, Route, UnreadCall};
 use crate::replies::{GRPC, Replies};
 use crate::requests::{CALL_BYTES, CallReceiver};
 use crate::returns::CallPrint;
-use crate::tuning::FIRST_CALLS_PERIOD;
+use crate::tuning::{FIRST_CALLS_PERIOD, READ_RETRY_DIVISOR};
 use crate::write_table::{BegunWrite, WriteTable};
 
 /// Returns whether a request is a gRPC call.
@@ -196,9 +196,18 @@ impl OpenCall {
         }
         let deadline = self.deadline;
         let gives_up = self.replies.gives_up.clone();
+        let is_read = self.route == Route::Etcd(Method::Range);
         let expired = async {
+            // etcd's clients repeat a refused read at another member, if they have time left.
+            if let Some(deadline) = deadline.filter(|_| is_read) {
+                sleep_until(deadline - (deadline - Instant::now()) / READ_RETRY_DIVISOR).await;
+                if link.service.sends_clients_away() {
+                    return ApiError::NoLeader.into();
+                }
+            }
             reached(deadline).await;
             gives_up.store(true, Ordering::Relaxed);
+            api::deadline_exceeded()
         };
         // A thousand calls may wait at a time, so the futures of short-lived steps are boxed to
         // keep this future small.
@@ -220,7 +229,7 @@ impl OpenCall {
         let outcome = tokio::select! {
             biased;
             outcome = method => outcome,
-            () = expired => Err(api::deadline_exceeded()),
+            failure = expired => Err(failure),
         };
         self.end(link, outcome);
     }

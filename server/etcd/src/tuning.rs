@@ -16,6 +16,10 @@ pub(crate) const SETTINGS_HOLD_PERIOD: Duration = Duration::from_millis(250);
 /// applies after a delayed HTTP/2 handshake, and before the client is redirected with GOAWAY.
 pub(crate) const FIRST_CALLS_PERIOD: Duration = Duration::from_millis(50);
 
+/// The share of its time that a read keeps for a retry at another member, if this one is out of service.
+/// That is half a second of etcdctl's 5 s, and etcd's client retries after about 25 ms.
+pub(crate) const READ_RETRY_DIVISOR: u32 = 10;
+
 /// Time within which a client that was sent away with GOAWAY is expected to reconnect.
 pub(crate) const RETURN_PERIOD: Duration = Duration::from_secs(1);
 

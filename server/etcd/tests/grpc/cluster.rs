@@ -159,6 +159,17 @@ async fn a_client_with_one_endpoint_stays_connected_and_gets_the_no_leader_error
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_read_that_waits_at_an_isolated_member_is_refused_in_time_for_a_retry() {
+    let cluster = Cluster::start(2, &[]);
+    let grpc = Grpc::to(&cluster.members[0]).await;
+    grpc.put("a", "1").await.unwrap();
+    cluster.members[1].send_signal("STOP");
+    let timed = grpc.with("grpc-timeout", "5S");
+    let read = timed.call::<RangeResponse>("KV/Range", everything()).await;
+    assert_eq!(read, Err((14, "etcdserver: no leader".to_owned())));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cancelled_or_timed_out_write_does_not_fail_the_writes_batched_with_it() {
     let cluster = Cluster::start(2, &["--election-timeout=3000"]);
     let grpc = Grpc::to(&cluster.members[0]).await;

@@ -10,6 +10,7 @@
 //! - Every event below `position` has been matched against the index.
 //! - For an idle watcher, no matching event lies in `[next, position)`.
 //! - The connection of a ready watcher has been woken.
+//! - While there is a watcher, no queued event waits for a later write.
 //!
 //! The apply thread only adds a batch to `incoming`, and a task of the runtime does the
 //! matching. If the task falls behind or a batch is too large to keep, events are
@@ -173,6 +174,8 @@ impl Hub {
             watch,
             waits_since: None,
         });
+        // Without watchers, the hub has slept while events were queued.
+        self.wake.notify_one();
         Ok(key)
     }
 
@@ -288,18 +291,18 @@ impl Hub {
 
     /// Takes the events of an applied batch. Called on the apply thread.
     pub(super) fn take(&self, events: LiveEvents) {
-        let watched = self.watchers() > 0;
         let item = match events {
             LiveEvents::None => return,
             LiveEvents::ReadFromStore { last, .. } => HubMessage::Lost(last),
-            LiveEvents::Batch(batch) if watched => {
+            LiveEvents::Batch(batch) if self.watchers() > 0 => {
                 let bytes = batch.bytes();
                 HubMessage::Batch(batch, bytes)
             }
             LiveEvents::Batch(batch) => HubMessage::Lost(batch.last_revision()),
         };
         self.queue().push(item);
-        if watched {
+        // The count is read again, because a first watcher may have woken the hub before the push.
+        if self.watchers() > 0 {
             let wake = Arc::clone(&self.wake);
             wakes::soon(move || wake.notify_one());
         }
@@ -419,6 +422,8 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::super::testing::TestStore;
     use super::*;
 
@@ -499,6 +504,22 @@ mod tests {
         assert!(
             matches!(test.source(b, 2), (5, EventSource::Recent(found, 6)) if found.len() == 1)
         );
+    }
+
+    #[test]
+    fn a_resumed_watch_gets_the_events_from_the_time_without_watchers_before_the_next_write() {
+        let mut test = Test::new();
+        let hub = Arc::clone(&test.hub);
+        let run_if_woken = || hub.wake.notified().now_or_never().map(|()| hub.process());
+        let first = test.add("a", 2, 1);
+        test.put(&["other"]);
+        run_if_woken();
+        hub.remove(first);
+        test.put(&["a"]);
+        let resumed = test.add("a", 2, 2);
+        run_if_woken();
+        assert!(matches!(test.source(resumed, 2), (2, EventSource::Store)));
+        assert!(!hub.settle(resumed, 3), "revision 3 has its event");
     }
 
     #[test]
