@@ -89,14 +89,19 @@ impl Unit<'_> {
         Ok(all)
     }
 
-    /// Returns whether a file of the unit, or one of its environment files, has changed after `time`.
+    /// Returns whether a file of the unit, or one of its environment files, may have changed after `time`.
+    /// A removed file shows only in the folder that had it.
     pub fn has_changed_since(self, time: SystemTime) -> Result<bool> {
-        let mut paths = Vec::new();
+        let mut paths = vec![format!("/etc/systemd/system/{}.d", self.property("Id")?)];
         for name in ["FragmentPath", "DropInPaths", "EnvironmentFiles"] {
             paths.extend(words(&self.property(name)?));
         }
+        // With a pattern, the settings are unknown, so the change of a shared folder must not count.
+        let has_pattern = paths.iter().any(|path| path.contains(['*', '?', '[']));
+        let levels = if has_pattern { 1 } else { 2 };
         let changed_at = |path: &String| {
-            let metadata = fs::metadata(path).ok()?;
+            let mut folders = Path::new(path).ancestors().take(levels);
+            let metadata = folders.find_map(|it| it.metadata().ok())?;
             let seconds = metadata.ctime().try_into().ok()?;
             Some(UNIX_EPOCH + Duration::new(seconds, metadata.ctime_nsec() as u32))
         };

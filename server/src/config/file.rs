@@ -120,6 +120,8 @@ fn document(text: &str) -> Result<BTreeMap<String, Value>, ConfigFileError> {
     }
     let options = serde_saphyr::options! {
         duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins,
+        // A name such as `12345678e901` looks like an infinite number.
+        non_finite_float_policy: serde_saphyr::NonFiniteFloatPolicy::PassThrough,
     };
     let document = serde_saphyr::from_str_with_options(&text[..end], options);
     let document = document.map_err(|error| ConfigFileError::Syntax(Box::new(error)))?;
@@ -293,6 +295,7 @@ mod tests {
             "9".repeat(23),
             format!("-{}", "9".repeat(23)),
             "9".repeat(50),
+            "12345678e901".to_owned(),
         ];
         for name in short.into_iter().chain(long.iter().map(String::as_str)) {
             for text in [

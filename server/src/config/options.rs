@@ -156,8 +156,8 @@ settings! {
     Member "listen-peer-urls" = "http://localhost:2380" => listen_peer_urls: Url::parse_list,
         "List of URLs to listen on for other members.";
     Member "listen-metrics-urls" = "" => listen_metrics_urls: urls,
-        "List of URLs to listen on for /metrics, /health, /livez, /readyz and /version only. Client\n\
-         connections do not count toward their connection limit.";
+        "List of URLs to listen on for /metrics, /health, /livez, /readyz, /version and /debug/vars\n\
+         only. Client connections do not count toward their connection limit.";
     Member "socket-reuse-port" = "false" => reuse_port: boolean,
         "Listen even if another process listens on the same port (SO_REUSEPORT).";
     Member "heartbeat-interval" = "100" => heartbeat_ms: number,

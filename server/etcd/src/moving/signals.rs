@@ -164,14 +164,14 @@ impl Etcd {
         }
     }
 
-    /// Returns the replacer of a member whose copy has been ready within about the last two seconds. Behind
-    /// a fence no lease expires, so any earlier time counts if `is_fenced`.
-    pub(super) fn replacer(&self, member_id: u64, is_fenced: bool) -> Result<Option<Replacer>> {
+    /// Returns the replacer of a member whose copy has been ready within about the last two seconds. If
+    /// it `may_be_late`, any lease counts that has not expired, and none expires behind a fence.
+    pub(super) fn replacer(&self, member_id: u64, may_be_late: bool) -> Result<Option<Replacer>> {
         for replacer in Replacer::ALL {
             let id = replacer.ready_lease(member_id);
             let lease = self.runtime.block_on(self.lease(id))?;
             let is_fresh = lease.ttl > 0 && lease.granted_ttl - lease.ttl <= 2;
-            if is_fresh || is_fenced && lease.granted_ttl > 0 {
+            if is_fresh || may_be_late && lease.granted_ttl > 0 {
                 return Ok(Some(replacer));
             }
         }

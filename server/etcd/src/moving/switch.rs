@@ -41,7 +41,8 @@ pub(super) fn run(
     }
     let is_new = alarms.fence().is_none();
     let mut successors = Successors::at(access, cluster_id);
-    let is_prepared = replacers(&etcd, &members, !is_new)?.contains(&Some(Replacer::Prepare));
+    // A copy that is late counts too, because the switch waits for it.
+    let is_prepared = replacers(&etcd, &members, true)?.contains(&Some(Replacer::Prepare));
     let usual_wait = is_prepared.then(|| SUCCESSOR_TIMEOUT.saturating_add(timeout));
     let wait = wait.or(usual_wait).filter(|it| !it.is_zero());
     if wait.is_some() {
@@ -99,8 +100,8 @@ fn commit(
     }
 }
 
-fn replacers(etcd: &Etcd, members: &[Member], is_fenced: bool) -> Result<Vec<Option<Replacer>>> {
-    (members.iter().map(|it| etcd.replacer(it.id, is_fenced))).collect()
+fn replacers(etcd: &Etcd, members: &[Member], may_be_late: bool) -> Result<Vec<Option<Replacer>>> {
+    (members.iter().map(|it| etcd.replacer(it.id, may_be_late))).collect()
 }
 
 /// Fails unless all copies are ready. A copy on a slow host may be late in saying so again, so this waits

@@ -245,4 +245,12 @@ fn a_host_behind_nat_with_a_bundle_of_0_4_0_serves_and_never_starts_empty_beside
          varvectl bundle install --foreign-address --restore b.db n1",
     ));
     assert_value(&network, "1");
+
+    // A shared volume keeps its owner, and so do the files of other programs on it.
+    network.run(&on_host(
+        "chown root:etcd /srv/new/data; chmod 775 /srv/new/data; mkdir /srv/new/data/other; chown -R root /srv/new/data/member",
+    ));
+    network.run(&install);
+    let owners = on_host("cd /srv/new/data; stat -c %U . other member/member");
+    assert_eq!(network.run(&owners), "root\nroot\netcd\n");
 }

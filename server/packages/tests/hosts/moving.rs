@@ -159,6 +159,42 @@ fn a_switch_fails_with_the_way_back_if_varve_does_not_start() {
 
 #[test]
 #[ignore = "needs etcd"]
+fn a_host_is_not_prepared_if_the_drop_in_that_named_its_data_directory_is_gone() {
+    let add = format!(
+        "mkdir -p {DROP_IN}; echo '[Service]\nEnvironment=ETCD_DATA_DIR=/var/lib/other' >{DROP_IN}/a.conf"
+    );
+    let Some(site) = Site::start(1, "", &add) else {
+        return;
+    };
+    let [prepare, _] = commands(WITH_SYSTEMD);
+    for removed in ["/a.conf", ""] {
+        let script = format!("rm -r {DROP_IN}{removed}; systemctl daemon-reload; {prepare}");
+        assert_has(&site.on(1, &script).unwrap_err(), "another --data-dir");
+    }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_switch_waits_for_varve_although_the_prepared_copy_was_late() {
+    if !std::path::Path::new("/usr/bin/fuser").exists() {
+        return skip::missing("fuser");
+    }
+    let Some(site) = Site::start(1, "", "") else {
+        return;
+    };
+    let [prepare, switch] = commands(WITH_SYSTEMD);
+    site.on(1, &prepare).unwrap();
+    let pause =
+        "copy=$(fuser /var/lib/etcd/member.move/lock 2>/dev/null); kill -STOP $copy; sleep 2.5
+        (sleep 0.7; kill -CONT $copy) >/dev/null 2>&1 &";
+    // A busy machine may lengthen the pause beyond the copy's lease.
+    let said = site.on(1, &format!("{pause}\n{switch}"));
+    let said = said.or_else(|_| site.switch(&switch));
+    assert_has(&said.unwrap(), "Varve serves");
+}
+
+#[test]
+#[ignore = "needs etcd"]
 fn members_whose_ipv6_addresses_are_silent_move_over_ipv4() {
     if !std::path::Path::new("/proc/net/if_inet6").exists() {
         return skip::unsupported("the kernel has no IPv6");

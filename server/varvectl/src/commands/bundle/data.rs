@@ -3,7 +3,7 @@
 //! Invariant: `bundle install` never starts a node without data while a member's data lies in another
 //! folder of `/var/lib/etcd`, or in a data directory that an overridden setting names.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Command, FromArgMatches};
 use varve_migrate::service::Owner;
-use varve_raft::layout::{LOCK_FILE, Layout, MEMBER_DIR};
+use varve_raft::layout::{FIXTURES, LOCK_FILE, Layout, MEMBER_DIR};
 
 use super::UNIT;
 use super::settings::Place;
@@ -23,6 +23,8 @@ use crate::failure::{CtlError, CtlResult, bail, failed};
 /// The working directory of the packaged unit.
 const STATE: &str = "/var/lib/etcd";
 const DIR_MODE: u32 = 0o700;
+/// The names of a node's entries in its directories, without their extensions.
+const NODE_NAMES: [&str; 6] = [MEMBER_DIR, FIXTURES, "move", "scrub", "summary", "leases"];
 
 /// The directories that the unit's next node uses.
 pub(super) struct DataDir {
@@ -126,8 +128,8 @@ impl DataDir {
     }
 }
 
-/// Creates a directory of the node if it is missing. Gives it to `owner` if it is root's, unless it seems to
-/// have another use.
+/// Creates a directory of the node if it is missing, and gives the node's files in it to `owner`. Gives it
+/// the directory too if that is root's, unless it has other files.
 fn give(folder: &Path, owner: Owner) -> io::Result<()> {
     if !folder.exists() {
         fs::create_dir_all(folder.parent().unwrap_or(folder))?;
@@ -136,13 +138,19 @@ fn give(folder: &Path, owner: Owner) -> io::Result<()> {
     let is_roots = |path: &Path| path.metadata().is_ok_and(|it| it.uid() == 0);
     let names = fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name()));
     let names = names.collect::<io::Result<Vec<_>>>()?;
-    let is_nodes =
-        |name: &OsString| name == MEMBER_DIR || name.as_encoded_bytes().ends_with(b".wal");
-    let is_dedicated = names.iter().any(is_nodes) || names.iter().all(|it| it == "lost+found");
-    if is_dedicated && (is_roots(folder) || is_roots(&folder.join(MEMBER_DIR))) {
-        owner.take(&folder.canonicalize()?)?;
+    if is_roots(folder) && names.iter().all(|it| is_nodes(it) || it == "lost+found") {
+        return owner.take(&folder.canonicalize()?);
     }
-    Ok(())
+    let own = names.iter().filter(|name| is_nodes(name));
+    let mut roots = own.map(|name| folder.join(name)).filter(|it| is_roots(it));
+    roots.try_for_each(|path| owner.take(&path))
+}
+
+/// Returns whether a node or a move makes an entry with this name in a data directory or a log's directory.
+fn is_nodes(name: &OsStr) -> bool {
+    let name = name.to_string_lossy();
+    let stem = name.split('.').next().unwrap_or_default();
+    name.ends_with(".wal") || name.ends_with(".spare") || NODE_NAMES.contains(&stem)
 }
 
 fn in_state(path: String) -> PathBuf {
