@@ -55,6 +55,19 @@ pub(crate) struct CompareArgs {
 }
 
 impl CompareArgs {
+    /// Describes the settings of a system, with the flags that the command line adds.
+    fn settings_of(&self, target: TargetKind) -> String {
+        let added = match target {
+            TargetKind::Varve | TargetKind::VarveEtcd => &self.spawn.varve_arg[..],
+            TargetKind::Etcd => &self.spawn.etcd_arg,
+            TargetKind::Other(_) => &[],
+        };
+        match added {
+            [] => target.settings().to_owned(),
+            _ => format!("{}, except {}", target.settings(), added.join(" ")),
+        }
+    }
+
     /// Finds the programs of all systems, each with its operations. Fails if a system on the command
     /// line does not have an operation.
     fn find(&self) -> Result<Vec<(Program, Vec<OpMix>)>> {
@@ -96,7 +109,7 @@ fn introduce(args: &CompareArgs, found: Vec<(Program, Vec<OpMix>)>) -> Vec<Side>
     );
     let mut sides = Vec::new();
     for (program, ops) in found {
-        let settings = program.target.settings();
+        let settings = args.settings_of(program.target);
         let binary = program.binary.display();
         println!(
             "- {}: {binary} ({}); {settings}",
@@ -161,7 +174,7 @@ pub(crate) async fn run(args: &CompareArgs) -> Result<bool> {
     }
     let systems = sides.iter().map(|Side { program, repeats, .. }| {
         let wal: Value = repeats.iter().flat_map(|it| &it.logs).map(LogActivity::json).collect();
-        let settings = program.target.settings();
+        let settings = args.settings_of(program.target);
         json!({"target": program.name, "version": program.version(), "settings": settings, "wal": wal})
     });
     runner.document["parameters"]["systems"] = systems.collect();

@@ -40,6 +40,8 @@ pub(crate) struct Run {
     pub(crate) p99_us: f64,
     pub(crate) p999_us: f64,
     pub(crate) errors: u64,
+    /// The percentage of the operations that are transactions whose compare has failed.
+    conflict_percent: f64,
     /// The CPU time of all nodes for one operation, if this program started them.
     pub(crate) cpu_us_per_op: Option<f64>,
     /// The 95 % margin of error of the measured throughput, in percent: see [`margin_percent`].
@@ -211,6 +213,7 @@ impl Run {
             p99_us: quantile(0.99),
             p999_us: quantile(0.999),
             errors: counts.errors + counts.violations,
+            conflict_percent: tenths(counts.conflict_percent()),
             cpu_us_per_op: None,
             margin_percent: margin_percent(operations.iter().map(|it| &it.timeline)),
             percentiles_us: SHARES.map(|share| (share, quantile(share))).to_vec(),
@@ -401,6 +404,10 @@ pub(crate) fn print_trouble(label: &str, counts: &Counts) {
     for (message, count) in &counts.messages {
         println!("{label}: {count} errors: {message}");
     }
+    if counts.conflicts > 0 {
+        let percent = counts.conflict_percent();
+        println!("{label}: {percent:.1} % of the transactions met another update, and only read");
+    }
     if counts.longest_pause >= MIN_PRINTED_STALL {
         let pause = counts.longest_pause.as_millis();
         println!("{label}: longest pause without a successful answer: {pause} ms");
@@ -482,6 +489,7 @@ mod tests {
     #[test]
     fn the_json_results_have_the_documented_fields() {
         let run = Run {
+            conflict_percent: 0.0,
             cpu_us_per_op: None,
             target: "varve",
             nodes: 1,

@@ -121,7 +121,13 @@ impl Series {
             }
             // Require an answer in at least one attempt of a sweep, not in each, because a stall
             // can span a whole attempt.
-            runner.is_right &= self.runs[first..].iter().any(|run| run.ops > 0);
+            if self.runs[first..].iter().all(|run| run.ops == 0) {
+                println!(
+                    "{target} {}: no answer in the measured time: raise --duration",
+                    name_of(*op)
+                );
+                runner.is_right = false;
+            }
             save_plots(runner, &name, &json!(self.runs[first..]))?;
         }
         for log in &self.logs {
@@ -140,7 +146,9 @@ impl Series {
         op: OpMix,
         shape: &LoadShape,
     ) -> Result<(Run, Counts)> {
-        let has_log = !shape.describe(op).needs_keys() && session.target.speaks_etcd();
+        let is_txn = op == OpMix::Txn;
+        let only_writes = is_txn || !shape.describe(op).needs_keys();
+        let has_log = only_writes && session.target.speaks_etcd();
         let logged = cluster.as_ref().filter(|_| has_log);
         let members = logged.map(Cluster::plain_endpoints).unwrap_or_default();
         let before = LogCounters::read_all(&members).await?;
@@ -155,9 +163,11 @@ impl Series {
         if !members.is_empty() {
             let after = LogCounters::read_all(&members).await?;
             self.logs.push(LogActivity {
+                op,
                 clients: shape.clients,
-                least_value_size: shape.value_size.least,
-                puts: counts.completed,
+                // The log has the values of a transaction in compressed form.
+                least_value_size: if is_txn { 0 } else { shape.value_size.least },
+                puts: counts.completed - counts.conflicts,
                 members: after.iter().zip(before).map(|(a, b)| a.since(b)).collect(),
             });
         }

@@ -87,8 +87,11 @@ impl LoadSession {
         })
     }
 
-    /// Opens a session with a cluster that gets no other writes.
+    /// Opens a session with a new cluster that gets no other writes.
     pub(crate) async fn alone(cluster: &Cluster, shape: &LoadShape) -> Result<Self> {
+        if let Some(corpus) = shape.value_size.corpus {
+            corpus.rewind();
+        }
         let target = cluster.program.target;
         let name = cluster.program.name;
         let session = Self::open(target, cluster.endpoints(), shape, true).await?;

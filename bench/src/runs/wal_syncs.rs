@@ -7,9 +7,12 @@ use varve_harness::Result;
 use varve_harness::http::Metrics;
 
 use crate::output::table::grouped;
+use crate::usage::name_of;
+use crate::workload::description::OpMix;
 
-/// The write-ahead log activity of all members during a load phase of puts.
+/// The write-ahead log activity of all members during a load phase of puts or transactions.
 pub(crate) struct LogActivity {
+    pub(crate) op: OpMix,
     pub(crate) clients: usize,
     /// The size in bytes of the smallest value that the load puts. The write-ahead log must grow by at least
     /// this much per put.
@@ -115,7 +118,8 @@ impl LogActivity {
             values.map(|values| values.join(" / "))
         };
         let mut line = format!(
-            "put, {} clients: {} acknowledged, {} WAL syncs",
+            "{}, {} clients: {} acknowledged, {} WAL syncs",
+            name_of(self.op),
             self.clients,
             grouped(self.puts as f64),
             each(&|member| Some(member.syncs)).unwrap_or_default(),
@@ -136,7 +140,7 @@ impl LogActivity {
     /// Returns the activity for the JSON.
     pub(crate) fn json(&self) -> Value {
         json!({
-            "op": "put",
+            "op": name_of(self.op),
             "clients": self.clients,
             "acknowledged": self.puts,
             "members": self.members,
@@ -152,6 +156,7 @@ mod tests {
 
     fn activity(members: &[(f64, Option<f64>, Option<f64>)]) -> LogActivity {
         LogActivity {
+            op: OpMix::Put,
             clients: 10,
             least_value_size: 256,
             puts: 100,

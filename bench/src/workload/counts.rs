@@ -55,6 +55,8 @@ pub(crate) struct Counts {
     /// The number of all successful answers, including those during the warm-up and after the measured
     /// time.
     pub(crate) completed: u64,
+    /// Those of `completed` that are transactions whose compare has failed, so that they wrote nothing.
+    pub(crate) conflicts: u64,
     /// Refused, lost and unanswered operations.
     pub(crate) errors: u64,
     /// Wrong answers: damaged, stale or missing values.
@@ -84,6 +86,7 @@ impl Counts {
             timeline: Timeline::default(),
             members: Vec::new(),
             completed: 0,
+            conflicts: 0,
             errors: 0,
             violations: 0,
             longest_pause: Duration::ZERO,
@@ -91,6 +94,10 @@ impl Counts {
             examples: Vec::new(),
             trace: None,
         }
+    }
+
+    pub(crate) fn conflict_percent(&self) -> f64 {
+        100.0 * self.conflicts as f64 / self.completed.max(1) as f64
     }
 
     /// Adds the counters of another worker.
@@ -108,6 +115,7 @@ impl Counts {
             own.errors += member.errors;
         }
         self.completed += other.completed;
+        self.conflicts += other.conflicts;
         self.errors += other.errors;
         self.violations += other.violations;
         // Threads run at the same time, so a pause of all threads is at most the shortest of their

@@ -408,10 +408,9 @@ async fn measure(
     };
     if !status.success() {
         let tail = log_tail(&log);
-        return Err(Error::failed(
-            step.section,
-            tail.lines().last().unwrap_or("no message"),
-        ));
+        let mut lines = tail.lines().filter(|line| !line.trim().is_empty());
+        let reason = lines.rfind(|line| !line.starts_with(varve_harness::warnings::PREFIX));
+        return Err(Error::failed(step.section, reason.unwrap_or("no message")));
     }
     crate::output::results::read(&file)
 }

@@ -20,12 +20,14 @@ pub(super) fn results(steps: &[Value]) -> Vec<String> {
     paragraphs
 }
 
-/// Returns the median throughput of the runs in `section` with this system, size and operation.
+/// Returns the median throughput of the runs in `section` with this system, size and operation. The
+/// runs of a single client measure latency, and do not count.
 fn rate(steps: &[Value], section: &str, target: &str, nodes: u64, op: &str) -> Option<f64> {
     let steps = steps.iter().filter(|step| step["section"] == section);
     let runs = steps.flat_map(|step| list(&step["result"]["runs"]));
     let runs = runs
         .filter(|run| run["target"] == target && run["nodes"] == nodes && text(&run["op"]) == op);
+    let runs = runs.filter(|run| run["clients"] != 1);
     let rates = Vec::from_iter(runs.map(|run| number(&run["ops_per_sec"])));
     (!rates.is_empty()).then(|| median(rates))
 }
@@ -76,7 +78,9 @@ mod tests {
     fn the_summary_names_the_protocol_of_each_figure_and_says_what_is_missing() {
         let step = |section, target, op, rate| {
             let run = json!({"target": target, "nodes": 3, "op": op, "ops_per_sec": rate});
-            json!({"section": section, "result": {"runs": [run]}})
+            let alone =
+                json!({"target": target, "nodes": 3, "op": op, "clients": 1, "ops_per_sec": 9});
+            json!({"section": section, "result": {"runs": [run, alone]}})
         };
         let steps = [
             step("systems", "varve", "put", 55_000),

@@ -163,6 +163,13 @@ impl Corpus {
         self.writes.next(key)
     }
 
+    /// Begins again with the first write to each key, so that the next store gets the same values.
+    pub(crate) fn rewind(&self) {
+        for count in &self.writes.0 {
+            count.store(0, Ordering::Relaxed);
+        }
+    }
+
     /// Returns the value for write number `write` to `key`.
     pub(crate) fn version(&self, key: u32, write: u32) -> Version<'_> {
         let length = self.tape.len() as u64;

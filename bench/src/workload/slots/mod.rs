@@ -469,6 +469,7 @@ impl Worker {
                 }
             }
             OpReply::Found(mod_revision, value) if mod_revision != expected => {
+                self.counts.conflicts += 1;
                 self.ledger.rejected(slot.key);
                 self.check_read(slot.key, expected, mod_revision, value)?;
             }
