@@ -35,7 +35,7 @@ pub(crate) const CASES: &[Case] = &[
     Case {
         name: "real-values",
         load: Load::Nodes(
-            "compare varve-etcd --nodes 3 --op txn --values objects --keys 30000 --conns 61 --duration 10s",
+            "compare varve-etcd --nodes 3 --op txn,get --values objects --keys 30000 --conns 61 --duration 10s",
             &[RATE, CPU_TIME],
         ),
     },
@@ -64,7 +64,7 @@ pub(crate) const CASES: &[Case] = &[
     Case {
         name: "lists",
         load: Load::Nodes(
-            "compare varve-etcd --op list --values objects --keys 10000 --clients 4 --conns 4 --duration 5s",
+            "compare varve-etcd --op list --values objects --keys 10000 --clients 4 --conns 4 --duration 10s",
             &[RATE, CPU_TIME],
         ),
     },
@@ -79,7 +79,7 @@ pub(crate) const CASES: &[Case] = &[
             ],
         ),
     },
-    // Both builds get the same rate, so that the faster one does not pay for more data.
+    // The peak comes while the keys are filled in. Both builds write the same amount of data.
     Case {
         name: "heap",
         load: Load::Nodes(

@@ -267,6 +267,9 @@ pub(crate) const MIN_LOG_ROOM_BYTES: u64 = 512 << 10;
 pub(crate) const LOG_ROOM_DIVISOR: u64 = 32;
 /// Maximum free space that an embedded store leaves on the disk for its log: four of the largest batches.
 pub(crate) const MAX_LOG_ROOM_BYTES: u64 = 16 << 20;
+/// After a vacuum, an embedded store keeps a log segment of its own size divided by this. If the disk
+/// then fills up, deletions need that room.
+pub(crate) const VACUUMED_LOG_DIVISOR: u64 = 8;
 /// Divisor of `LOG_LEAST_SEGMENT_BYTES` that gives the size of a loan (512 KiB): the disk space
 /// that a node's log hands to its store at a time when the disk is full. The store leaves that much
 /// free when it grows for puts, so puts cannot use a loan.

@@ -335,14 +335,18 @@ impl<T> Gate<T> {
         self.log_bytes(flow) >= self.bounds.checkpoint_log_bytes.min(flow.room_bytes)
     }
 
+    /// Returns whether the log needs a checkpoint. On a full disk, small segments run out of space long
+    /// before the log is due.
+    fn is_log_full(&self, flow: &Flow<T>) -> bool {
+        self.is_log_due(flow) || self.log.low_space.load(Ordering::Relaxed) > 0
+    }
+
     /// Returns why a checkpoint is due, if the log's length or the pages that wait for a checkpoint
     /// have reached their limit.
     pub(super) fn checkpoint_reason(&self) -> Option<CheckpointReason> {
         let waiting = self.backend.stats().checkpoint_bytes;
         let flow = lock(&self.flow);
-        // On a full disk, a log of small segments can run out of space long before it is due.
-        let lacks_space = self.log.low_space.load(Ordering::Relaxed) > 0;
-        let reason = if lacks_space || self.is_log_due(&flow) {
+        let reason = if self.is_log_full(&flow) {
             Some(CheckpointReason::FullLog)
         } else {
             (waiting >= flow.room_bytes).then_some(CheckpointReason::HeldPages)
@@ -379,7 +383,7 @@ impl<T> Gate<T> {
         flow.unseen_bytes += bytes;
         let has_grown = flow.unseen_bytes >= CHECKPOINT_CHECK_BYTES;
         flow.unseen_bytes %= CHECKPOINT_CHECK_BYTES;
-        if (has_grown || self.is_log_due(&flow))
+        if (has_grown || self.is_log_full(&flow))
             && let Some(queues) = &flow.queues
         {
             // If the queue is full, the checkpoint thread already has a wake-up pending.

@@ -33,7 +33,7 @@ use crate::mvcc;
 use crate::pipeline::{Applier, Scrub};
 use crate::task::{self, Task};
 use crate::threads::{self, JoinHandle, Mutex, lock};
-use crate::tuning::{CLOSING_DEAD_BYTES, LOG_MARK_DELAY, MAX_DIRECT_BYTES};
+use crate::tuning::{CLOSING_DEAD_BYTES, LOG_MARK_DELAY, MAX_DIRECT_BYTES, VACUUMED_LOG_DIVISOR};
 use crate::wal::{Group, Identity, LogWriter, Wal};
 
 /// An open store.
@@ -240,13 +240,14 @@ impl<T: Send + 'static> OpenStore<T> {
         }
     }
 
-    /// Replaces the log's segments by a small one. The last batch must stay in the log, so an empty batch
+    /// Replaces the log's segments by one that suits the store. The last batch must stay in the log, so an empty batch
     /// takes its place.
     fn shrink_open_log(&self) -> Result<()> {
+        let kept_bytes = self.gate.backend().stats().used_bytes / VACUUMED_LOG_DIVISOR;
         let shrink = |durable| match &mut *lock(&self.log) {
             Some(writer) => {
                 writer.wal().release(durable);
-                writer.wal().shrink()
+                writer.wal().shrink(kept_bytes)
             }
             None => Ok(false),
         };
@@ -300,7 +301,7 @@ impl<T: Send + 'static> OpenStore<T> {
     /// log, so an empty batch in a small segment takes its place.
     fn shrink(&self, wal: &mut Wal) -> Result<()> {
         wal.stop_growing();
-        if wal.shrink()? {
+        if wal.shrink(0)? {
             let mut group = Group::new();
             WriteBatch::new().log(&mut group)?;
             let lsn = wal.commit(&mut group)?.first_lsn;

@@ -541,15 +541,13 @@ impl Wal {
         self.pool.stop_growing();
     }
 
-    /// Removes the spare segment files of a growing log. If the log has large segments, continues in a
-    /// small one and returns true, so that the large segments can be released.
-    pub(crate) fn shrink(&mut self) -> Result<bool> {
+    /// Removes the spare segment files of a growing log. If the log has much larger segments than
+    /// `kept_bytes`, continues in one of that size and returns true, so that the large ones can be released.
+    pub(crate) fn shrink(&mut self, kept_bytes: u64) -> Result<bool> {
         self.check_poison()?;
-        self.pool.shrink();
-        let segments = self.shared.segments();
-        let is_large = segments
-            .iter()
-            .any(|it| it.file_bytes > 2 * MIN_SEGMENT_BYTES);
+        self.pool.shrink(kept_bytes);
+        let most = 2 * kept_bytes.max(MIN_SEGMENT_BYTES);
+        let is_large = self.shared.segments().iter().any(|it| it.file_bytes > most);
         if is_large {
             self.rotate(0)?;
         }

@@ -179,8 +179,8 @@ impl SegmentFiles {
         is_extra && self.remove_oldest_spare()
     }
 
-    fn shrink(&mut self) {
-        self.last_bytes = self.last_bytes.map(|_| 0);
+    fn shrink(&mut self, next_bytes: u64) {
+        self.last_bytes = self.last_bytes.map(|_| next_bytes / 2);
         while self.remove_oldest_spare() {}
     }
 
@@ -262,6 +262,7 @@ enum PoolJob {
         reply: Sender<bool>,
     },
     Shrink {
+        next_bytes: u64,
         reply: Sender<()>,
     },
 }
@@ -455,16 +456,17 @@ impl SegmentPool {
         }
     }
 
-    /// Removes all spare segment files of a growing log. The next segment will have the minimum size.
-    pub(super) fn shrink(&mut self) {
+    /// Removes all spare segment files of a growing log. The next segment will have about `next_bytes`, and at
+    /// least the minimum size.
+    pub(super) fn shrink(&mut self, next_bytes: u64) {
         self.await_next(0);
         self.next = NextSegment::None;
         self.released_at_bytes = 0;
         let (reply, receiver) = bounded(1);
         if let Some(files) = &mut self.files {
-            files.shrink();
+            files.shrink(next_bytes);
         } else if let Some((jobs, _)) = &self.thread
-            && jobs.send(PoolJob::Shrink { reply }).is_ok()
+            && jobs.send(PoolJob::Shrink { next_bytes, reply }).is_ok()
         {
             let _ = threads::receive(&receiver);
         }
@@ -542,8 +544,8 @@ fn run(mut files: SegmentFiles, queue: &Receiver<PoolJob>) -> SegmentFiles {
             Ok(PoolJob::ShortenSpare { bytes, reply }) => {
                 let _ = reply.send(files.shorten_spare(bytes));
             }
-            Ok(PoolJob::Shrink { reply }) => {
-                files.shrink();
+            Ok(PoolJob::Shrink { next_bytes, reply }) => {
+                files.shrink(next_bytes);
                 let _ = reply.send(());
             }
             Err(RecvTimeoutError::Timeout) => {

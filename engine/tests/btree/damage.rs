@@ -1,6 +1,8 @@
 //! Damaged pages: a flipped bit in any page is found and named, and never causes a wrong answer
 //! or a panic.
 
+use std::ops::Bound::Included;
+
 use varve_engine::backend::conformance::{KeyShape, Model, Random, compare_all, operations};
 use varve_engine::backend::conformance::{Operation, Session};
 use varve_engine::backend::{Applied, Backend, BackendError, TreeId};
@@ -372,7 +374,11 @@ fn a_leaf_fills_up_and_empties_beside_a_damaged_neighbour() {
     for key in &added {
         batch.put(TREE, key, &[0; 40]).expect("a put beside damage");
     }
-    let old = intact[1..].iter().map(|number| key(*number, 0));
+    let last = key(lost[0] - 1, 0);
+    let range = (Included(&last[..]), Included(&last[..]));
+    assert_eq!(batch.delete_range(TREE, range).expect("a range"), 1);
+    let old = intact.iter().map(|number| key(*number, 0));
+    let old = old.filter(|key| *key != last);
     for key in old.chain(added) {
         assert!(batch.delete(TREE, &key).expect("a deletion beside damage"));
     }

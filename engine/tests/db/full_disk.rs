@@ -1,12 +1,13 @@
 //! A store whose log shares a small disk with it: the store keeps working, recovers, and can free
 //! space.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use varve_engine::backend::conformance::Random;
-use varve_engine::db::{Pending, WriteBatch};
-use varve_engine::disk::SimDisk;
+use varve_engine::db::{Kv, Options, Pending, WriteBatch};
 use varve_engine::disk::sim::{Fault, FaultOn};
+use varve_engine::disk::{Disk, SimDisk};
 
 use crate::{db_on, kv_on};
 
@@ -139,16 +140,40 @@ fn behind_a_batch_that_never_finds_space_a_load_fails_and_a_backup_succeeds() {
 #[test]
 fn deletions_go_on_if_the_disk_fills_after_a_vacuum_has_shrunk_the_log() {
     let disk = SimDisk::new();
-    let kv = kv_on(&disk).unwrap();
+    let kv = with_usual_log(&disk);
     kv.write(&puts(0..6000, 12)).unwrap();
     kv.vacuum().unwrap();
     disk.set_capacity(Some(disk.used_bytes()));
-    for number in 0..300 {
-        let mut batch = WriteBatch::new();
-        let key = format!("key/{number:08}");
-        batch.delete(key.as_bytes()).unwrap();
-        assert!(ends(&kv.submit(&batch).unwrap(), 60), "{number}");
+    delete(&kv, 0..10_000);
+}
+
+#[test]
+fn single_deletions_go_on_if_the_disk_fills_after_a_close_has_shrunk_the_log() {
+    let disk = SimDisk::new();
+    let kv = with_usual_log(&disk);
+    kv.write(&puts(0..6000, 12)).unwrap();
+    kv.close().unwrap();
+    let kv = with_usual_log(&disk);
+    disk.set_capacity(Some(disk.used_bytes()));
+    (0..300).for_each(|number| delete(&kv, [number]));
+}
+
+fn with_usual_log(disk: &SimDisk) -> Kv {
+    let options = Options {
+        wal: Options::default().wal,
+        ..crate::options()
+    };
+    let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+    Kv::open_on(&disk, crate::dir(), options).unwrap()
+}
+
+/// Deletes keys in one batch. Panics if that does not end.
+fn delete(kv: &Kv, numbers: impl IntoIterator<Item = usize>) {
+    let mut batch = WriteBatch::new();
+    for number in numbers {
+        batch.delete(format!("key/{number:08}").as_bytes()).unwrap();
     }
+    assert!(ends(&kv.submit(&batch).unwrap(), 60));
 }
 
 #[test]

@@ -38,7 +38,9 @@ pub(crate) fn rebalance(
 /// Removes the root as long as it is empty or has a single child.
 pub(crate) fn shrink_root(pages: &mut BatchPages<'_>, root: &mut Root) -> Result<()> {
     while let Some(number) = root.page {
-        let page = pages.page(number)?;
+        let Some(page) = unless_damaged(pages, number)? else {
+            break;
+        };
         let next = match page.count() {
             0 => None,
             1 if page.is_branch() => Some(page.child_page(0)),
@@ -60,10 +62,9 @@ pub(crate) fn fix_child(
     let branch = pages.page(parent)?;
     let count = branch.count();
     let number = branch.child_page(index);
-    let child = pages.page(number)?;
-    if !is_underfull(child) {
+    let Some(child) = unless_damaged(pages, number)?.filter(|child| is_underfull(child)) else {
         return Ok(false);
-    }
+    };
     if child.count() == 0 {
         pages.free(number)?;
         pages.page_mut(parent).remove_cell(index);
@@ -75,8 +76,7 @@ pub(crate) fn fix_child(
     Ok(index > 0 && merge_with(pages, parent, index, index - 1)?)
 }
 
-/// Merges child `index` with the child `neighbour`, if they fit. A damaged neighbour is left alone,
-/// because the deletion does not need it.
+/// Merges child `index` with the child `neighbour`, if they fit.
 fn merge_with(
     pages: &mut BatchPages<'_>,
     parent: PageNumber,
@@ -84,10 +84,21 @@ fn merge_with(
     neighbour: usize,
 ) -> Result<bool> {
     let number = pages.page(parent)?.child_page(neighbour);
-    if pages.page(number).is_err_and(|error| error.is_damage()) {
+    if unless_damaged(pages, number)?.is_none() {
         return Ok(false);
     }
     try_merge(pages, parent, index.min(neighbour), MERGED_BYTES)
+}
+
+/// Returns a page beside a write, or `None` if it is damaged. The write does not need it, and must not fail.
+pub(super) fn unless_damaged<'p>(
+    pages: &'p BatchPages<'_>,
+    number: PageNumber,
+) -> Result<Option<&'p TreePage>> {
+    match pages.page(number) {
+        Err(error) if error.is_damage() => Ok(None),
+        page => page.map(Some),
+    }
 }
 
 /// Merges children `index` and `index + 1`. Returns false if they would take more than `most_bytes`.

@@ -3,6 +3,7 @@
 //! 70 %.
 
 use super::batch_pages::BatchPages;
+use super::merge::unless_damaged;
 use super::split::try_insert;
 use crate::backend::Result;
 use crate::btree::page::{BODY_BYTES, Cells, Child, NewCell, PageNumber, PathStep, TreePage};
@@ -92,11 +93,7 @@ fn choose(pages: &BatchPages<'_>, parent: PathStep) -> Result<Option<usize>> {
         match branch.child_page(index) {
             // Reading this neighbour from the disk would cost more time than sharing saves.
             page if pages.is_absent(page) => Ok(0),
-            page => match pages.page(page) {
-                // The write does not need a damaged neighbour, so it must not fail.
-                Err(error) if error.is_damage() => Ok(0),
-                page => Ok(page?.total_free()),
-            },
+            page => Ok(unless_damaged(pages, page)?.map_or(0, TreePage::total_free)),
         }
     };
     let right = Some(parent.index + 1).filter(|index| *index < branch.count());

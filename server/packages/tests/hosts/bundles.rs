@@ -253,4 +253,7 @@ fn a_host_behind_nat_with_a_bundle_of_0_4_0_serves_and_never_starts_empty_beside
     network.run(&install);
     let owners = on_host("cd /srv/new/data; stat -c %U . other member/member");
     assert_eq!(network.run(&owners), "root\nroot\netcd\n");
+    network.run(&on_host("chmod 700 /srv/new/data"));
+    network.run(&install);
+    assert_eq!(network.run(&owners), "etcd\nroot\netcd\n");
 }

@@ -6,7 +6,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Command, FromArgMatches};
@@ -23,8 +23,8 @@ use crate::failure::{CtlError, CtlResult, bail, failed};
 /// The working directory of the packaged unit.
 const STATE: &str = "/var/lib/etcd";
 const DIR_MODE: u32 = 0o700;
-/// The names of a node's entries in its directories, without their extensions.
-const NODE_NAMES: [&str; 6] = [MEMBER_DIR, FIXTURES, "move", "scrub", "summary", "leases"];
+/// The entries of a node's directories, besides the segments of its log.
+const NODE_NAMES: [&str; 5] = [MEMBER_DIR, FIXTURES, "scrub", "summary", "leases"];
 
 /// The directories that the unit's next node uses.
 pub(super) struct DataDir {
@@ -128,29 +128,35 @@ impl DataDir {
     }
 }
 
-/// Creates a directory of the node if it is missing, and gives the node's files in it to `owner`. Gives it
-/// the directory too if that is root's, unless it has other files.
+/// Creates a directory of the node if it is missing, and gives root's files of the node in it to `owner`.
+/// Gives it a directory of root too, if that is empty, or has such files and is closed to `owner`.
 fn give(folder: &Path, owner: Owner) -> io::Result<()> {
     if !folder.exists() {
         fs::create_dir_all(folder.parent().unwrap_or(folder))?;
         DirBuilder::new().mode(DIR_MODE).create(folder)?;
     }
-    let is_roots = |path: &Path| path.metadata().is_ok_and(|it| it.uid() == 0);
     let names = fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name()));
     let names = names.collect::<io::Result<Vec<_>>>()?;
-    if is_roots(folder) && names.iter().all(|it| is_nodes(it) || it == "lost+found") {
-        return owner.take(&folder.canonicalize()?);
+    let own = Vec::from_iter(names.iter().filter(|name| is_nodes(name)));
+    for path in own.iter().map(|name| folder.join(name)) {
+        if path.metadata().is_ok_and(|it| it.uid() == 0) {
+            owner.take(&path)?;
+        }
     }
-    let own = names.iter().filter(|name| is_nodes(name));
-    let mut roots = own.map(|name| folder.join(name)).filter(|it| is_roots(it));
-    roots.try_for_each(|path| owner.take(&path))
+    let about = folder.metadata()?;
+    let rights = about.mode() >> if about.gid() == owner.group { 3 } else { 0 };
+    let is_open = rights & 0o7 == 0o7;
+    let is_empty = names.iter().all(|it| it == "lost+found");
+    if about.uid() == 0 && (is_empty || !own.is_empty() && !is_open) {
+        chown(folder, Some(owner.user), Some(owner.group))?;
+    }
+    Ok(())
 }
 
-/// Returns whether a node or a move makes an entry with this name in a data directory or a log's directory.
+/// Returns whether a node makes an entry with this name in its data directory or its log's directory.
 fn is_nodes(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
-    let stem = name.split('.').next().unwrap_or_default();
-    name.ends_with(".wal") || name.ends_with(".spare") || NODE_NAMES.contains(&stem)
+    name.ends_with(".wal") || name.ends_with(".spare") || NODE_NAMES.contains(&&*name)
 }
 
 fn in_state(path: String) -> PathBuf {
