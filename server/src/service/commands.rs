@@ -25,7 +25,7 @@ pub(crate) async fn propose_own(
     ask(propose).await.map(drop)
 }
 
-/// Returns an id for a lease: a positive number, as etcd does.
+/// Returns a random positive number.
 pub(crate) fn random_id() -> i64 {
     let random = RandomState::new().hash_one(0);
     (random >> 1).max(1) as i64

@@ -2,6 +2,8 @@
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 
 use tokio::runtime::Handle;
@@ -16,13 +18,22 @@ use varve_types::{ApiError, LeaseGrantRequest, Need};
 use super::{Answer, Guarded, Service, ask, random_id};
 use crate::tuning::{REVOCATION_POLL_INTERVAL, REVOCATION_STALL_TIMEOUT};
 
+/// Returns an id for a new lease. A member's ids rise, as in etcd, so that leases with the same deadline are
+/// listed in the order of their grants. Random steps keep them hard to guess.
+fn next_lease_id() -> i64 {
+    static LAST: LazyLock<AtomicI64> = LazyLock::new(|| AtomicI64::new(random_id()));
+    let step = 1 + (random_id() >> 31);
+    let id = LAST.fetch_add(step, Ordering::Relaxed).wrapping_add(step);
+    (id & i64::MAX).max(1)
+}
+
 impl Service {
     /// Fills in the defaults of a lease grant. Chooses an id if the client did not, and raises the
     /// TTL so that the lease cannot expire before the cluster can elect a new leader.
     pub(crate) fn complete_grant(&self, grant: &LeaseGrantRequest) -> LeaseGrantRequest {
         LeaseGrantRequest {
             id: match grant.id {
-                0 => random_id(),
+                0 => next_lease_id(),
                 id => id,
             },
             ttl: grant.ttl.max(self.limits.least_lease_ttl),
@@ -189,5 +200,16 @@ fn lease_keys(view: &View, id: i64, max_bytes: usize) -> Result<Vec<Vec<u8>>, Ap
             tracing::error!("cannot read the keys of a lease: {error}");
             Err(ApiError::Corrupt)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ids_of_new_leases_are_positive_and_rise() {
+        let ids = [(); 100].map(|()| next_lease_id());
+        assert!(ids[0] > 0 && ids.is_sorted_by(|old, new| old < new));
     }
 }
