@@ -538,6 +538,7 @@ mod tests {
             "p99_us",
             "p999_us",
             "errors",
+            "conflict_percent",
             "cpu_us_per_op",
             "margin_percent",
             "percentiles_us",

@@ -33,7 +33,9 @@ use crate::mvcc;
 use crate::pipeline::{Applier, Scrub};
 use crate::task::{self, Task};
 use crate::threads::{self, JoinHandle, Mutex, lock};
-use crate::tuning::{CLOSING_DEAD_BYTES, LOG_MARK_DELAY, MAX_DIRECT_BYTES, VACUUMED_LOG_DIVISOR};
+use crate::tuning::{
+    CLOSING_DEAD_BYTES, LOG_MARK_DELAY, MAX_DIRECT_BYTES, VACUUMED_LOG_BYTES, VACUUMED_LOG_DIVISOR,
+};
 use crate::wal::{Group, Identity, LogWriter, Wal};
 
 /// An open store.
@@ -243,7 +245,9 @@ impl<T: Send + 'static> OpenStore<T> {
     /// Replaces the log's segments by one that suits the store. The last batch must stay in the log, so an empty batch
     /// takes its place.
     fn shrink_open_log(&self) -> Result<()> {
-        let kept_bytes = self.gate.backend().stats().used_bytes / VACUUMED_LOG_DIVISOR;
+        let used_bytes = self.gate.backend().stats().used_bytes;
+        let kept_bytes =
+            (used_bytes / VACUUMED_LOG_DIVISOR).max(VACUUMED_LOG_BYTES.min(2 * used_bytes));
         let shrink = |durable| match &mut *lock(&self.log) {
             Some(writer) => {
                 writer.wal().release(durable);

@@ -550,6 +550,10 @@ impl Wal {
         let is_large = self.shared.segments().iter().any(|it| it.file_bytes > most);
         if is_large {
             self.rotate(0)?;
+        } else if kept_bytes > 0 {
+            // The disk may be full by the time of the next write.
+            self.pool.prepare_ahead(self.active.number + 1, self.end);
+            self.pool.await_next(self.end);
         }
         Ok(is_large)
     }

@@ -139,12 +139,19 @@ fn behind_a_batch_that_never_finds_space_a_load_fails_and_a_backup_succeeds() {
 
 #[test]
 fn deletions_go_on_if_the_disk_fills_after_a_vacuum_has_shrunk_the_log() {
-    let disk = SimDisk::new();
-    let kv = with_usual_log(&disk);
-    kv.write(&puts(0..6000, 12)).unwrap();
-    kv.vacuum().unwrap();
-    disk.set_capacity(Some(disk.used_bytes()));
-    delete(&kv, 0..10_000);
+    for value in [&[1; 10][..], &[1; 150]] {
+        let disk = SimDisk::new();
+        let kv = with_usual_log(&disk);
+        let mut batch = WriteBatch::new();
+        for number in 0..20_000 {
+            let key = format!("key/{number:08}");
+            batch.put(key.as_bytes(), value).unwrap();
+        }
+        kv.write(&batch).unwrap();
+        kv.vacuum().unwrap();
+        disk.set_capacity(Some(disk.used_bytes()));
+        delete(&kv, 0..20_000);
+    }
 }
 
 #[test]

@@ -90,15 +90,15 @@ impl Unit<'_> {
     }
 
     /// Returns whether a file of the unit, or one of its environment files, may have changed after `time`.
-    /// A removed file shows only in the folder that had it, which other units share. So that folder counts
-    /// only if no pattern hides settings, and the unit `is_direct`: no wrapper does.
-    pub fn has_changed_since(self, time: SystemTime, is_direct: bool) -> Result<bool> {
+    /// A removed file shows only in the folder that had it.
+    pub fn has_changed_since(self, time: SystemTime) -> Result<bool> {
         let mut paths = vec![format!("/etc/systemd/system/{}.d", self.property("Id")?)];
         for name in ["FragmentPath", "DropInPaths", "EnvironmentFiles"] {
             paths.extend(words(&self.property(name)?));
         }
+        // With a pattern, the settings are unknown, so the change of a shared folder must not count.
         let has_pattern = paths.iter().any(|path| path.contains(['*', '?', '[']));
-        let levels = if is_direct && !has_pattern { 2 } else { 1 };
+        let levels = if has_pattern { 1 } else { 2 };
         let changed_at = |path: &String| {
             let mut folders = Path::new(path).ancestors().take(levels);
             let metadata = folders.find_map(|it| it.metadata().ok())?;

@@ -182,13 +182,12 @@ impl<'n> Unit<'n> {
             );
         }
         unit.variables()?; // This fails if an environment file is missing.
-        let path = format!("path={} ", self.program.display());
-        let is_direct = unit.property("ExecStart")?.contains(&path);
-        let started_at = self.process.started_at().unwrap_or(SystemTime::now());
         // A wrapper or a pattern can hide settings, so a difference counts only after an edit.
-        if !unit.has_changed_since(started_at, is_direct)? {
+        if !unit.has_changed_since(self.process.started_at().unwrap_or(SystemTime::now()))? {
             return Ok(());
         }
+        let path = format!("path={} ", self.program.display());
+        let is_direct = unit.property("ExecStart")?.contains(&path);
         let line = self.process.command_line()?.join(" ");
         let variables = service::Variables::from_iter(self.process.variables()?);
         let running = |flag| service::setting(flag, &line, &variables);

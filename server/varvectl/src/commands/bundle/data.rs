@@ -118,7 +118,8 @@ impl DataDir {
     /// also have restored or copied the files.
     pub(super) fn give_to(&self, owner: Owner) -> CtlResult {
         for folder in self.folders() {
-            give(folder, owner).map_err(|error| unwritable(folder, &error))?;
+            give(folder, self.wal_dir.as_deref(), owner)
+                .map_err(|error| unwritable(folder, &error))?;
         }
         Ok(())
     }
@@ -130,7 +131,7 @@ impl DataDir {
 
 /// Creates a directory of the node if it is missing, and gives root's files of the node in it to `owner`.
 /// Gives it a directory of root too, if that is empty, or has such files and is closed to `owner`.
-fn give(folder: &Path, owner: Owner) -> io::Result<()> {
+fn give(folder: &Path, wal_dir: Option<&Path>, owner: Owner) -> io::Result<()> {
     if !folder.exists() {
         fs::create_dir_all(folder.parent().unwrap_or(folder))?;
         DirBuilder::new().mode(DIR_MODE).create(folder)?;
@@ -146,7 +147,8 @@ fn give(folder: &Path, owner: Owner) -> io::Result<()> {
     let about = folder.metadata()?;
     let rights = about.mode() >> if about.gid() == owner.group { 3 } else { 0 };
     let is_open = rights & 0o7 == 0o7;
-    let is_empty = names.iter().all(|it| it == "lost+found");
+    let has_log = |name| wal_dir.is_some_and(|it| it.starts_with(folder.join(name)));
+    let is_empty = names.iter().all(|it| it == "lost+found" || has_log(it));
     if about.uid() == 0 && (is_empty || !own.is_empty() && !is_open) {
         chown(folder, Some(owner.user), Some(owner.group))?;
     }
