@@ -36,7 +36,7 @@ use crate::threads::{self, JoinHandle, Mutex, lock};
 use crate::tuning::{
     CLOSING_DEAD_BYTES, LOG_MARK_DELAY, MAX_DIRECT_BYTES, VACUUMED_LOG_BYTES, VACUUMED_LOG_DIVISOR,
 };
-use crate::wal::{Group, Identity, LogWriter, Wal};
+use crate::wal::{GROWING_FREE_DIVISOR, Group, Identity, LogWriter, Wal};
 
 /// An open store.
 pub(super) struct OpenStore<T: Send + 'static> {
@@ -243,11 +243,15 @@ impl<T: Send + 'static> OpenStore<T> {
     }
 
     /// Replaces the log's segments by one that suits the store. The last batch must stay in the log, so an empty batch
-    /// takes its place.
+    /// takes its place. Does nothing on a nearly full disk, where new segments would be too small for deletions.
     fn shrink_open_log(&self) -> Result<()> {
         let used_bytes = self.gate.backend().stats().used_bytes;
         let kept_bytes =
             (used_bytes / VACUUMED_LOG_DIVISOR).max(VACUUMED_LOG_BYTES.min(2 * used_bytes));
+        let Directory { disk, wal, .. } = &self.directory;
+        if disk.free_bytes(wal) / GROWING_FREE_DIVISOR < kept_bytes.min(VACUUMED_LOG_BYTES) {
+            return Ok(());
+        }
         let shrink = |durable| match &mut *lock(&self.log) {
             Some(writer) => {
                 writer.wal().release(durable);

@@ -41,6 +41,7 @@ pub use reader::WalReader;
 pub use record::{FIRST_MAX_PAYLOAD_BYTES, MAX_GROUP_BYTES, MAX_KIND, MAX_PAYLOAD_BYTES};
 pub use recovery::Recovered;
 pub use scrub::{LogScrub, LogScrubStep};
+pub(crate) use segment_pool::GROWING_FREE_DIVISOR;
 pub use stats::{Histogram, WalStats};
 pub use types::{Case, FIRST_LSN, Identity, Lsn};
 pub use writer::{Completion, LogQueue, LogRequest, LogWriter};

@@ -43,7 +43,7 @@ pub(super) const MIN_SEGMENT_BYTES: u64 = 64 << 10;
 /// reserves.
 const FREE_DIVISOR: u64 = 8;
 /// The counterpart of [`FREE_DIVISOR`] for the log of an embedded database, which may share a small disk.
-const GROWING_FREE_DIVISOR: u64 = 64;
+pub(crate) const GROWING_FREE_DIVISOR: u64 = 64;
 
 /// Returns the size of a log segment for a log of this length.
 pub(super) fn suitable_bytes(log_bytes: u64) -> u64 {

@@ -138,8 +138,9 @@ fn behind_a_batch_that_never_finds_space_a_load_fails_and_a_backup_succeeds() {
 }
 
 #[test]
-fn deletions_go_on_if_the_disk_fills_after_a_vacuum_has_shrunk_the_log() {
-    for value in [&[1; 10][..], &[1; 150]] {
+fn deletions_go_on_if_the_disk_fills_after_a_vacuum_on_a_roomy_or_a_full_disk() {
+    let values = [&[1; 10][..], &[1; 150]];
+    for (value, is_full) in values.into_iter().flat_map(|it| [(it, false), (it, true)]) {
         let disk = SimDisk::new();
         let kv = with_usual_log(&disk);
         let mut batch = WriteBatch::new();
@@ -147,7 +148,11 @@ fn deletions_go_on_if_the_disk_fills_after_a_vacuum_has_shrunk_the_log() {
             let key = format!("key/{number:08}");
             batch.put(key.as_bytes(), value).unwrap();
         }
-        kv.write(&batch).unwrap();
+        // On the full disk, the log has grown beyond what a vacuum keeps.
+        for _ in 0..if is_full { 4 } else { 1 } {
+            kv.write(&batch).unwrap();
+        }
+        disk.set_capacity(is_full.then(|| disk.used_bytes()));
         kv.vacuum().unwrap();
         disk.set_capacity(Some(disk.used_bytes()));
         delete(&kv, 0..20_000);

@@ -256,4 +256,19 @@ fn a_host_behind_nat_with_a_bundle_of_0_4_0_serves_and_never_starts_empty_beside
     network.run(&on_host("chmod 700 /srv/new/data"));
     network.run(&install);
     assert_eq!(network.run(&owners), "etcd\nroot\netcd\n");
+
+    // One directory lies in the other, and root's new folders are closed to others.
+    for (data, wal, restore) in [
+        ("a", "a/member/wal", ""),
+        ("b", "b/logs/wal", ""),
+        ("c/data", "c", ""),
+        ("d", "d/logs/wal", "--restore b.db"),
+    ] {
+        network.run(&on_host(&format!(
+            "systemctl stop etcd; rm -rf /srv/new /srv/nested; umask 027
+             echo ETCD_DATA_DIR=/srv/nested/{data} >>/etc/etcd/etcd.conf
+             echo ETCD_WAL_DIR=/srv/nested/{wal} >>/etc/etcd/etcd.conf
+             varvectl bundle install --foreign-address {restore} n1; varvectl put foo bar"
+        )));
+    }
 }

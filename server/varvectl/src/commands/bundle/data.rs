@@ -4,9 +4,9 @@
 //! folder of `/var/lib/etcd`, or in a data directory that an overridden setting names.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Command, FromArgMatches};
@@ -23,6 +23,7 @@ use crate::failure::{CtlError, CtlResult, bail, failed};
 /// The working directory of the packaged unit.
 const STATE: &str = "/var/lib/etcd";
 const DIR_MODE: u32 = 0o700;
+const PARENT_MODE: u32 = 0o755;
 /// The entries of a node's directories, besides the segments of its log.
 const NODE_NAMES: [&str; 5] = [MEMBER_DIR, FIXTURES, "scrub", "summary", "leases"];
 
@@ -108,8 +109,9 @@ impl DataDir {
             fs::remove_dir_all(&member).map_err(|error| unwritable(&member, &error))?;
         }
         // The restore would create these for root alone.
-        for parent in self.folders().filter_map(Path::parent) {
-            fs::create_dir_all(parent).map_err(|error| unwritable(parent, &error))?;
+        let parents = self.folders().filter_map(Path::parent);
+        for parent in parents.filter(|it| !self.contains(it)) {
+            create_open(parent).map_err(|error| unwritable(parent, &error))?;
         }
         snapshot::restore_to(args)
     }
@@ -117,9 +119,11 @@ impl DataDir {
     /// Makes the directories usable for the service's user, which may be unable to create them. Root may
     /// also have restored or copied the files.
     pub(super) fn give_to(&self, owner: Owner) -> CtlResult {
-        for folder in self.folders() {
-            give(folder, self.wal_dir.as_deref(), owner)
-                .map_err(|error| unwritable(folder, &error))?;
+        // One directory may lie in the other, with folders between them.
+        let all = self.folders().flat_map(Path::ancestors);
+        let all = Vec::from_iter(all.filter(|it| self.contains(it)));
+        for folder in &all {
+            give(folder, &all, owner).map_err(|error| unwritable(folder, &error))?;
         }
         Ok(())
     }
@@ -127,13 +131,18 @@ impl DataDir {
     fn folders(&self) -> impl Iterator<Item = &Path> {
         [&*self.path].into_iter().chain(self.wal_dir.as_deref())
     }
+
+    fn contains(&self, path: &Path) -> bool {
+        self.folders().any(|folder| path.starts_with(folder))
+    }
 }
 
 /// Creates a directory of the node if it is missing, and gives root's files of the node in it to `owner`.
-/// Gives it a directory of root too, if that is empty, or has such files and is closed to `owner`.
-fn give(folder: &Path, wal_dir: Option<&Path>, owner: Owner) -> io::Result<()> {
+/// Gives it a directory of root too, if that has nothing but others of `all` the node's directories, or has
+/// such files and is closed to `owner`.
+fn give(folder: &Path, all: &[&Path], owner: Owner) -> io::Result<()> {
     if !folder.exists() {
-        fs::create_dir_all(folder.parent().unwrap_or(folder))?;
+        create_open(folder.parent().unwrap_or(folder))?;
         DirBuilder::new().mode(DIR_MODE).create(folder)?;
     }
     let names = fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name()));
@@ -147,12 +156,20 @@ fn give(folder: &Path, wal_dir: Option<&Path>, owner: Owner) -> io::Result<()> {
     let about = folder.metadata()?;
     let rights = about.mode() >> if about.gid() == owner.group { 3 } else { 0 };
     let is_open = rights & 0o7 == 0o7;
-    let has_log = |name| wal_dir.is_some_and(|it| it.starts_with(folder.join(name)));
-    let is_empty = names.iter().all(|it| it == "lost+found" || has_log(it));
+    let is_inner = |name| all.contains(&&*folder.join(name));
+    let is_empty = names.iter().all(|it| it == "lost+found" || is_inner(it));
     if about.uid() == 0 && (is_empty || !own.is_empty() && !is_open) {
         chown(folder, Some(owner.user), Some(owner.group))?;
     }
     Ok(())
+}
+
+/// Creates a folder and those above it, if they are missing, so that all users can enter them under any umask.
+fn create_open(folder: &Path) -> io::Result<()> {
+    let missing = Vec::from_iter(folder.ancestors().take_while(|it| !it.exists()));
+    fs::create_dir_all(folder)?;
+    let open = |it| fs::set_permissions(it, Permissions::from_mode(PARENT_MODE));
+    missing.into_iter().try_for_each(open)
 }
 
 /// Returns whether a node makes an entry with this name in its data directory or its log's directory.
