@@ -139,23 +139,29 @@ fn behind_a_batch_that_never_finds_space_a_load_fails_and_a_backup_succeeds() {
 
 #[test]
 fn deletions_go_on_if_the_disk_fills_after_a_vacuum_on_a_roomy_or_a_full_disk() {
-    let values = [&[1; 10][..], &[1; 150]];
-    for (value, is_full) in values.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+    // Four writes make the log longer than what a vacuum keeps.
+    for (keys, value_bytes, writes, is_full) in [
+        (20_000, 10, 1, false),
+        (20_000, 150, 1, false),
+        (95_000, 10, 4, false),
+        (20_000, 10, 4, true),
+        (20_000, 150, 4, true),
+    ] {
         let disk = SimDisk::new();
         let kv = with_usual_log(&disk);
         let mut batch = WriteBatch::new();
-        for number in 0..20_000 {
+        let value = vec![1; value_bytes];
+        for number in 0..keys {
             let key = format!("key/{number:08}");
-            batch.put(key.as_bytes(), value).unwrap();
+            batch.put(key.as_bytes(), &value).unwrap();
         }
-        // On the full disk, the log has grown beyond what a vacuum keeps.
-        for _ in 0..if is_full { 4 } else { 1 } {
+        for _ in 0..writes {
             kv.write(&batch).unwrap();
         }
         disk.set_capacity(is_full.then(|| disk.used_bytes()));
         kv.vacuum().unwrap();
         disk.set_capacity(Some(disk.used_bytes()));
-        delete(&kv, 0..20_000);
+        delete(&kv, 0..keys);
     }
 }
 

@@ -262,7 +262,7 @@ fn a_host_behind_nat_with_a_bundle_of_0_4_0_serves_and_never_starts_empty_beside
         ("a", "a/member/wal", ""),
         ("b", "b/logs/wal", ""),
         ("c/data", "c", ""),
-        ("d", "d/logs/wal", "--restore b.db"),
+        ("d", "d/wal", "--restore b.db"),
     ] {
         network.run(&on_host(&format!(
             "systemctl stop etcd; rm -rf /srv/new /srv/nested; umask 027

@@ -109,8 +109,7 @@ impl DataDir {
             fs::remove_dir_all(&member).map_err(|error| unwritable(&member, &error))?;
         }
         // The restore would create these for root alone.
-        let parents = self.folders().filter_map(Path::parent);
-        for parent in parents.filter(|it| !self.contains(it)) {
+        for parent in self.folders().filter_map(Path::parent) {
             create_open(parent).map_err(|error| unwritable(parent, &error))?;
         }
         snapshot::restore_to(args)
@@ -119,9 +118,13 @@ impl DataDir {
     /// Makes the directories usable for the service's user, which may be unable to create them. Root may
     /// also have restored or copied the files.
     pub(super) fn give_to(&self, owner: Owner) -> CtlResult {
-        // One directory may lie in the other, with folders between them.
-        let all = self.folders().flat_map(Path::ancestors);
-        let all = Vec::from_iter(all.filter(|it| self.contains(it)));
+        // Both are created first, because one may lie in the other.
+        for folder in self.folders().filter(|it| !it.exists()) {
+            let created = create_open(folder.parent().unwrap_or(folder))
+                .and_then(|()| DirBuilder::new().mode(DIR_MODE).create(folder));
+            created.map_err(|error| unwritable(folder, &error))?;
+        }
+        let all = Vec::from_iter(self.folders());
         for folder in &all {
             give(folder, &all, owner).map_err(|error| unwritable(folder, &error))?;
         }
@@ -131,20 +134,11 @@ impl DataDir {
     fn folders(&self) -> impl Iterator<Item = &Path> {
         [&*self.path].into_iter().chain(self.wal_dir.as_deref())
     }
-
-    fn contains(&self, path: &Path) -> bool {
-        self.folders().any(|folder| path.starts_with(folder))
-    }
 }
 
-/// Creates a directory of the node if it is missing, and gives root's files of the node in it to `owner`.
-/// Gives it a directory of root too, if that has nothing but others of `all` the node's directories, or has
-/// such files and is closed to `owner`.
+/// Gives root's files of the node in a directory to `owner`. Gives it a directory of root too, if that has
+/// nothing but the way to another of `all` the node's directories, or has such files and is closed to `owner`.
 fn give(folder: &Path, all: &[&Path], owner: Owner) -> io::Result<()> {
-    if !folder.exists() {
-        create_open(folder.parent().unwrap_or(folder))?;
-        DirBuilder::new().mode(DIR_MODE).create(folder)?;
-    }
     let names = fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name()));
     let names = names.collect::<io::Result<Vec<_>>>()?;
     let own = Vec::from_iter(names.iter().filter(|name| is_nodes(name)));
@@ -156,7 +150,7 @@ fn give(folder: &Path, all: &[&Path], owner: Owner) -> io::Result<()> {
     let about = folder.metadata()?;
     let rights = about.mode() >> if about.gid() == owner.group { 3 } else { 0 };
     let is_open = rights & 0o7 == 0o7;
-    let is_inner = |name| all.contains(&&*folder.join(name));
+    let is_inner = |name| all.iter().any(|it| it.starts_with(folder.join(name)));
     let is_empty = names.iter().all(|it| it == "lost+found" || is_inner(it));
     if about.uid() == 0 && (is_empty || !own.is_empty() && !is_open) {
         chown(folder, Some(owner.user), Some(owner.group))?;
@@ -166,10 +160,12 @@ fn give(folder: &Path, all: &[&Path], owner: Owner) -> io::Result<()> {
 
 /// Creates a folder and those above it, if they are missing, so that all users can enter them under any umask.
 fn create_open(folder: &Path) -> io::Result<()> {
-    let missing = Vec::from_iter(folder.ancestors().take_while(|it| !it.exists()));
-    fs::create_dir_all(folder)?;
-    let open = |it| fs::set_permissions(it, Permissions::from_mode(PARENT_MODE));
-    missing.into_iter().try_for_each(open)
+    folder.parent().map_or(Ok(()), create_open)?;
+    if !folder.exists() {
+        fs::create_dir(folder)?;
+        fs::set_permissions(folder, Permissions::from_mode(PARENT_MODE))?;
+    }
+    Ok(())
 }
 
 /// Returns whether a node makes an entry with this name in its data directory or its log's directory.
