@@ -161,10 +161,15 @@ impl Cluster {
     pub fn crash(&mut self, name: &str, seed: u64) {
         let id = self.id(name);
         self.network.0.lock().unwrap().nodes.remove(&id);
+        // The node runs until it is dropped, and must not acknowledge what it syncs after the loss.
+        let was_linked = self.network.0.lock().unwrap().cut.insert(id);
         let member = self.members.get_mut(name).unwrap();
         let disk = member.disk.crash_now(seed);
         let stores = member.stores.after_power_loss();
         drop(member.node.take());
+        if was_linked {
+            self.network.heal(id);
+        }
         member.stores = stores;
         member.disk = disk.clone();
         let shared: Arc<dyn Disk> = Arc::new(disk);
