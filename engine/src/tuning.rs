@@ -7,6 +7,8 @@
 
 use std::time::Duration;
 
+use crate::wal::FIRST_MAX_PAYLOAD_BYTES;
+
 /// Returns `usual`, or `small` in builds that explore thread schedules. There, a store must reach
 /// every stage of every background job within a few hundred KiB.
 const fn scaled(usual: u64, small: u64) -> u64 {
@@ -270,9 +272,10 @@ pub(crate) const MAX_LOG_ROOM_BYTES: u64 = 16 << 20;
 /// After a vacuum, an embedded store keeps a log segment of its own size divided by this, and prepares a
 /// second one. If the disk then fills up, deletions need that room.
 pub(crate) const VACUUMED_LOG_DIVISOR: u64 = 8;
-/// The least size of that segment, unless it is over twice the store: room for the largest batch. The
-/// deletion of short values takes more log than they take in the store.
-pub(crate) const VACUUMED_LOG_BYTES: u64 = (4 << 20) + (64 << 10);
+/// The least size of that segment, unless the deletion of each key needs less: room for the largest batch.
+pub(crate) const VACUUMED_LOG_BYTES: u64 = FIRST_MAX_PAYLOAD_BYTES as u64 + (64 << 10);
+/// Upper bound of the log bytes that a deletion takes besides its key.
+pub(crate) const DELETION_LOG_BYTES: u64 = 32;
 /// Divisor of `LOG_LEAST_SEGMENT_BYTES` that gives the size of a loan (512 KiB): the disk space
 /// that a node's log hands to its store at a time when the disk is full. The store leaves that much
 /// free when it grows for puts, so puts cannot use a loan.

@@ -57,6 +57,10 @@
 //!
 //! [`Options::engine`] selects another engine than the B+tree.
 //!
+//! # A full disk
+//! A write waits while the log has no room for it. The log of a store that was just opened is short,
+//! so free space with ranges or with short batches of deletions.
+//!
 //! # Bulk loading
 //! [`Kv::load_sorted`] fills a map with sorted data. It writes each byte once, into full pages,
 //! and does not log.

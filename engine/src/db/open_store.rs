@@ -28,13 +28,14 @@ use super::options::Options;
 use super::pending::{Pending, Waiter};
 use super::recovery;
 use super::upkeep;
-use crate::backend::{Backend, ScrubStats, Scrubber};
+use crate::backend::{ALL_KEYS, Backend, MAX_TREES, ScrubStats, Scrubber, TreeId};
 use crate::mvcc;
 use crate::pipeline::{Applier, Scrub};
 use crate::task::{self, Task};
 use crate::threads::{self, JoinHandle, Mutex, lock};
 use crate::tuning::{
-    CLOSING_DEAD_BYTES, LOG_MARK_DELAY, MAX_DIRECT_BYTES, VACUUMED_LOG_BYTES, VACUUMED_LOG_DIVISOR,
+    CLOSING_DEAD_BYTES, DELETION_LOG_BYTES, LOG_MARK_DELAY, MAX_DIRECT_BYTES, VACUUMED_LOG_BYTES,
+    VACUUMED_LOG_DIVISOR,
 };
 use crate::wal::{GROWING_FREE_DIVISOR, Group, Identity, LogWriter, Wal};
 
@@ -245,9 +246,7 @@ impl<T: Send + 'static> OpenStore<T> {
     /// Replaces the log's segments by one that suits the store. The last batch must stay in the log, so an empty batch
     /// takes its place. Does nothing on a nearly full disk, where new segments would be too small for deletions.
     fn shrink_open_log(&self) -> Result<()> {
-        let used_bytes = self.gate.backend().stats().used_bytes;
-        let kept_bytes =
-            (used_bytes / VACUUMED_LOG_DIVISOR).max(VACUUMED_LOG_BYTES.min(2 * used_bytes));
+        let kept_bytes = self.vacuumed_log_bytes()?;
         let Directory { disk, wal, .. } = &self.directory;
         if disk.free_bytes(wal) / GROWING_FREE_DIVISOR < kept_bytes.min(VACUUMED_LOG_BYTES) {
             return Ok(());
@@ -268,6 +267,23 @@ impl<T: Send + 'static> OpenStore<T> {
             shrink(self.gate.checkpoint()?)?;
         }
         Ok(())
+    }
+
+    /// Returns the size of the log segment that a vacuum keeps.
+    fn vacuumed_log_bytes(&self) -> Result<u64> {
+        let used_bytes = self.gate.backend().stats().used_bytes;
+        let mut wanted = 2 * used_bytes;
+        if wanted < VACUUMED_LOG_BYTES {
+            // The store shares prefixes among its keys, but the log holds each deleted key whole.
+            let state = self.gate.backend().snapshot()?;
+            let mut deletions = 0;
+            for tree in 0..MAX_TREES as u8 {
+                let sums = state.sums(TreeId(tree), ALL_KEYS)?;
+                deletions += sums.bytes + sums.entries * DELETION_LOG_BYTES;
+            }
+            wanted = wanted.max(deletions);
+        }
+        Ok((used_bytes / VACUUMED_LOG_DIVISOR).max(wanted.min(VACUUMED_LOG_BYTES)))
     }
 
     /// Finishes all submitted batches, makes a checkpoint, and releases the log. If the disk is

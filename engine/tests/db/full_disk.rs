@@ -139,21 +139,24 @@ fn behind_a_batch_that_never_finds_space_a_load_fails_and_a_backup_succeeds() {
 
 #[test]
 fn deletions_go_on_if_the_disk_fills_after_a_vacuum_on_a_roomy_or_a_full_disk() {
-    // Four writes make the log longer than what a vacuum keeps.
-    for (keys, value_bytes, writes, is_full) in [
-        (20_000, 10, 1, false),
-        (20_000, 150, 1, false),
-        (95_000, 10, 4, false),
-        (20_000, 10, 4, true),
-        (20_000, 150, 4, true),
+    // Several writes make the log longer than what a vacuum keeps. Long keys share their prefix in the store.
+    for (keys, key_bytes, value_bytes, writes, is_full) in [
+        (20_000, 12, 10, 1, false),
+        (20_000, 12, 150, 1, false),
+        (95_000, 12, 10, 6, false),
+        (40_000, 64, 8, 6, false),
+        (15_000, 200, 0, 6, false),
+        (20_000, 12, 10, 4, true),
+        (20_000, 12, 150, 4, true),
     ] {
         let disk = SimDisk::new();
         let kv = with_usual_log(&disk);
-        let mut batch = WriteBatch::new();
+        let (mut batch, mut deletions) = (WriteBatch::new(), WriteBatch::new());
         let value = vec![1; value_bytes];
         for number in 0..keys {
-            let key = format!("key/{number:08}");
+            let key = format!("{number:0key_bytes$}");
             batch.put(key.as_bytes(), &value).unwrap();
+            deletions.delete(key.as_bytes()).unwrap();
         }
         for _ in 0..writes {
             kv.write(&batch).unwrap();
@@ -161,7 +164,8 @@ fn deletions_go_on_if_the_disk_fills_after_a_vacuum_on_a_roomy_or_a_full_disk() 
         disk.set_capacity(is_full.then(|| disk.used_bytes()));
         kv.vacuum().unwrap();
         disk.set_capacity(Some(disk.used_bytes()));
-        delete(&kv, 0..keys);
+        let has_ended = ends(&kv.submit(&deletions).unwrap(), 60);
+        assert!(has_ended, "{keys} keys of {key_bytes} bytes");
     }
 }
 
