@@ -123,7 +123,8 @@ fn is_same(one: &Path, other: &Path) -> bool {
 pub(crate) fn remove_lease_file(config: &Config) -> Result<(), RaftError> {
     let directory = wal_dir(config);
     let path = directory.join(LEASE_FILE);
-    if config.disk.exists(&path)? {
+    // A folder of that name belongs to another program.
+    if config.disk.exists(&path)? && !path.is_dir() {
         config.disk.remove(&path)?;
         config.disk.sync_dir(&directory)?;
     }

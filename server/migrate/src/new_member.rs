@@ -100,7 +100,7 @@ impl NewMember {
         let wal_dir = wal_dir.map(free_wal_dir).transpose()?;
         let is_new = !target.exists();
         let folders = [&target].into_iter().chain(&wal_dir);
-        let gifts = Vec::from_iter(folders.filter_map(|it| for_service(it)));
+        let gifts = Vec::from_iter(folders.filter_map(|it| Gift::of(it)));
         let unfinished = begin(&target)?;
         let member = target.join(MEMBER_DIR);
         // A log directory inside the member's directory is renamed together with it.
@@ -113,8 +113,8 @@ impl NewMember {
             config.wal_dir.clone_from(&log);
             let restored = fill(&config)?;
             put_in_place(&unfinished, &member)?;
-            for (owner, top) in &gifts {
-                (owner.take(top)).map_err(io_failed("change the owner of", top))?;
+            for gift in &gifts {
+                (gift.give()).map_err(io_failed("change the owner of", &gift.top))?;
             }
             Ok(restored)
         };
@@ -189,19 +189,51 @@ pub(crate) fn offline_config(directory: &Path, engine: &'static str, values: Val
     Config::new(directory, Arc::new(PsyncDisk::new()), Arc::new(open_store))
 }
 
-/// Returns the user of the packaged service, if root is about to fill `folder` in a directory of that
-/// user. Also returns the topmost directory that the user must then get.
-fn for_service(folder: &Path) -> Option<(Owner, PathBuf)> {
-    let top = folder.ancestors().take_while(|it| !it.exists()).last();
-    let around = Owner::of(top.and_then(Path::parent).unwrap_or(folder)).ok()?;
-    if !rustix::process::geteuid().is_root() || around.user == 0 {
-        return None;
+/// What the user of the packaged service must get after root has filled a directory of that user.
+struct Gift {
+    owner: Owner,
+    /// The topmost directory that gets new files.
+    top: PathBuf,
+    /// The entries of other programs in it, or `None` if it does not exist yet.
+    foreign: Option<Vec<PathBuf>>,
+}
+
+impl Gift {
+    /// Returns the gift if root is about to fill `folder` in a directory of that user.
+    fn of(folder: &Path) -> Option<Self> {
+        let missing = folder.ancestors().take_while(|it| !it.exists()).last();
+        let around = Owner::of(missing.and_then(Path::parent).unwrap_or(folder)).ok()?;
+        if !rustix::process::geteuid().is_root() || around.user == 0 {
+            return None;
+        }
+        let owner = Owner::of_service().filter(|it| it.user == around.user)?;
+        let top = missing.unwrap_or(folder).to_owned();
+        let mut foreign = entries(&top).ok();
+        if let Some(all) = &mut foreign {
+            // The restore may replace a file of the user's former member.
+            let is_users = |it: &Path| Owner::of(it).is_ok_and(|it| it.user == owner.user);
+            all.retain(|it| !(it.ends_with(FIXTURES) || it.is_file() && is_users(it)));
+        }
+        Some(Self {
+            owner,
+            top,
+            foreign,
+        })
     }
-    let owner = Owner::of_service().filter(|it| it.user == around.user)?;
-    Some((
-        owner,
-        top.map_or(folder.canonicalize().ok(), |it| Some(it.into()))?,
-    ))
+
+    fn give(&self) -> io::Result<()> {
+        let Some(foreign) = &self.foreign else {
+            return self.owner.take(&self.top);
+        };
+        let mut new = entries(&self.top)?;
+        new.retain(|it| !foreign.contains(it));
+        new.iter().try_for_each(|it| self.owner.take(it))
+    }
+}
+
+fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(dir)?;
+    entries.map(|entry| Ok(entry?.path())).collect()
 }
 
 /// Creates the temporary directory. It is inside `target`, which may be a mount point.

@@ -263,6 +263,9 @@ fn a_host_behind_nat_with_a_bundle_of_0_4_0_serves_and_never_starts_empty_beside
         ("b", "b/logs/wal", ""),
         ("c/data", "c", ""),
         ("d", "d/wal", "--restore b.db"),
+        ("e", "e/member/wal", "--restore b.db"),
+        ("f", "f/logs/wal", "--restore b.db"),
+        ("g/nodes/data", "g", "--restore b.db"),
     ] {
         network.run(&on_host(&format!(
             "systemctl stop etcd; rm -rf /srv/new /srv/nested; umask 027
@@ -271,4 +274,25 @@ fn a_host_behind_nat_with_a_bundle_of_0_4_0_serves_and_never_starts_empty_beside
              varvectl bundle install --foreign-address {restore} n1; varvectl put foo bar"
         )));
     }
+
+    // The log's empty folder does not count as data.
+    network.run(&on_host(
+        "systemctl stop etcd; rm -r /srv/nested; mkdir -p /srv/nested/h/logs/wal
+         echo ETCD_DATA_DIR=/srv/nested/h >>/etc/etcd/etcd.conf
+         echo ETCD_WAL_DIR=/srv/nested/h/logs/wal >>/etc/etcd/etcd.conf
+         varvectl bundle install --foreign-address --restore b.db n1",
+    ));
+    assert_value(&network, "1");
+
+    // Other programs keep their files in the log's directory, also those with names like the node's.
+    network.run(&on_host(
+        "systemctl stop etcd; rm -r /srv/nested /srv/wal; install -d -o etcd /srv/wal; mkdir /srv/wal/leases
+         touch /srv/wal/other /srv/wal/leases/other
+         echo ETCD_WAL_DIR=/srv/wal >>/etc/etcd/etcd.conf
+         varvectl bundle install --foreign-address --restore b.db n1
+         touch /srv/wal/app.db.wal; varvectl bundle install --foreign-address n1",
+    ));
+    assert_value(&network, "1");
+    let owners = on_host("cd /srv/wal; stat -c %U other leases/other app.db.wal");
+    assert_eq!(network.run(&owners), "root\nroot\nroot\n");
 }

@@ -3,8 +3,8 @@
 //! Invariant: `bundle install` never starts a node without data while a member's data lies in another
 //! folder of `/var/lib/etcd`, or in a data directory that an overridden setting names.
 
-use std::ffi::{OsStr, OsString};
-use std::fs::{self, DirBuilder, Permissions};
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder, Metadata, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -24,8 +24,10 @@ use crate::failure::{CtlError, CtlResult, bail, failed};
 const STATE: &str = "/var/lib/etcd";
 const DIR_MODE: u32 = 0o700;
 const PARENT_MODE: u32 = 0o755;
-/// The entries of a node's directories, besides the segments of its log.
-const NODE_NAMES: [&str; 5] = [MEMBER_DIR, FIXTURES, "scrub", "summary", "leases"];
+/// The folders in a node's directories.
+const NODE_FOLDERS: [&str; 2] = [MEMBER_DIR, FIXTURES];
+/// The files in them, besides the segments of its log.
+const NODE_FILES: [&str; 3] = ["scrub", "summary", "leases"];
 
 /// The directories that the unit's next node uses.
 pub(super) struct DataDir {
@@ -108,8 +110,15 @@ impl DataDir {
         if !self.has_member() && member.exists() {
             fs::remove_dir_all(&member).map_err(|error| unwritable(&member, &error))?;
         }
+        // The restore needs an empty data directory, but an earlier call may have made the log's folder in it.
+        let is_inside = |it: &&Path| it.starts_with(&self.path);
+        let inside = self.folders().flat_map(Path::ancestors).filter(is_inside);
+        for folder in inside.filter(|it| *it != self.path) {
+            let _ = fs::remove_dir(folder);
+        }
         // The restore would create these for root alone.
-        for parent in self.folders().filter_map(Path::parent) {
+        let parents = self.folders().filter_map(Path::parent);
+        for parent in parents.filter(|it| !is_inside(it)) {
             create_open(parent).map_err(|error| unwritable(parent, &error))?;
         }
         snapshot::restore_to(args)
@@ -128,6 +137,11 @@ impl DataDir {
         for folder in &all {
             give(folder, &all, owner).map_err(|error| unwritable(folder, &error))?;
         }
+        // A restore makes the folders between the two for root alone.
+        let above = all.iter().flat_map(|it| it.ancestors().skip(1));
+        for folder in above.filter(|it| all.iter().any(|outer| it.starts_with(outer))) {
+            give_way(folder, &all, owner).map_err(|error| unwritable(folder, &error))?;
+        }
         Ok(())
     }
 
@@ -139,23 +153,46 @@ impl DataDir {
 /// Gives root's files of the node in a directory to `owner`. Gives it a directory of root too, if that has
 /// nothing but the way to another of `all` the node's directories, or has such files and is closed to `owner`.
 fn give(folder: &Path, all: &[&Path], owner: Owner) -> io::Result<()> {
-    let names = fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name()));
-    let names = names.collect::<io::Result<Vec<_>>>()?;
-    let own = Vec::from_iter(names.iter().filter(|name| is_nodes(name)));
-    for path in own.iter().map(|name| folder.join(name)) {
+    let paths = entries(folder)?;
+    let own = Vec::from_iter(paths.iter().filter(|path| is_nodes(path)));
+    for path in &own {
         if path.metadata().is_ok_and(|it| it.uid() == 0) {
-            owner.take(&path)?;
+            owner.take(path)?;
         }
     }
     let about = folder.metadata()?;
-    let rights = about.mode() >> if about.gid() == owner.group { 3 } else { 0 };
-    let is_open = rights & 0o7 == 0o7;
-    let is_inner = |name| all.iter().any(|it| it.starts_with(folder.join(name)));
-    let is_empty = names.iter().all(|it| it == "lost+found" || is_inner(it));
-    if about.uid() == 0 && (is_empty || !own.is_empty() && !is_open) {
+    let is_open = rights(&about, owner) == 0o7;
+    if about.uid() == 0 && (is_only_a_way(&paths, all) || !own.is_empty() && !is_open) {
         chown(folder, Some(owner.user), Some(owner.group))?;
     }
     Ok(())
+}
+
+/// Gives a folder of root to `owner`, if it has nothing but the way to one of `all` the node's directories,
+/// and `owner` cannot pass it.
+fn give_way(folder: &Path, all: &[&Path], owner: Owner) -> io::Result<()> {
+    let about = folder.metadata()?;
+    let is_open = rights(&about, owner) & 0o5 == 0o5;
+    if about.uid() == 0 && !is_open && is_only_a_way(&entries(folder)?, all) {
+        chown(folder, Some(owner.user), Some(owner.group))?;
+    }
+    Ok(())
+}
+
+fn entries(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(folder)?;
+    entries.map(|entry| Ok(entry?.path())).collect()
+}
+
+/// Returns the three bits of permission that `owner` has for a file of another user.
+fn rights(about: &Metadata, owner: Owner) -> u32 {
+    (about.mode() >> if about.gid() == owner.group { 3 } else { 0 }) & 0o7
+}
+
+/// Returns whether each entry of a folder leads to one of `all` the node's directories.
+fn is_only_a_way(entries: &[PathBuf], all: &[&Path]) -> bool {
+    let leads_on = |entry: &PathBuf| all.iter().any(|it| it.starts_with(entry));
+    (entries.iter()).all(|it| it.ends_with("lost+found") || leads_on(it))
 }
 
 /// Creates a folder and those above it, if they are missing, so that all users can enter them under any umask.
@@ -168,10 +205,15 @@ fn create_open(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns whether a node makes an entry with this name in its data directory or its log's directory.
-fn is_nodes(name: &OsStr) -> bool {
-    let name = name.to_string_lossy();
-    name.ends_with(".wal") || name.ends_with(".spare") || NODE_NAMES.contains(&&*name)
+/// Returns whether a node makes such an entry in its data directory or its log's directory.
+fn is_nodes(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    if path.is_dir() {
+        return NODE_FOLDERS.contains(&&*name);
+    }
+    let number = name.strip_suffix(".wal").or(name.strip_suffix(".spare"));
+    number.is_some_and(|it| it.len() == 16 && it.bytes().all(|byte| byte.is_ascii_digit()))
+        || NODE_FILES.contains(&&*name)
 }
 
 fn in_state(path: String) -> PathBuf {
