@@ -22,6 +22,10 @@ use crate::service::Owner;
 const DIR_MODE: u32 = 0o700;
 /// Number of records in the log of a restored member that has never run: a marker and a hard state.
 const RESTORED_RECORDS: u32 = 2;
+/// The folders in a node's directories.
+const NODE_FOLDERS: [&str; 2] = [MEMBER_DIR, FIXTURES];
+/// The files in them, besides the segments of its log.
+const NODE_FILES: [&str; 3] = ["scrub", "summary", "leases"];
 
 /// The member to create.
 #[derive(Debug, Clone)]
@@ -114,7 +118,7 @@ impl NewMember {
             let restored = fill(&config)?;
             put_in_place(&unfinished, &member)?;
             for gift in &gifts {
-                (gift.give()).map_err(io_failed("change the owner of", &gift.top))?;
+                (gift.give(&target)).map_err(io_failed("change the owner of", &gift.top))?;
             }
             Ok(restored)
         };
@@ -194,8 +198,7 @@ struct Gift {
     owner: Owner,
     /// The topmost directory that gets new files.
     top: PathBuf,
-    /// The entries of other programs in it, or `None` if it does not exist yet.
-    foreign: Option<Vec<PathBuf>>,
+    is_new: bool,
 }
 
 impl Gift {
@@ -206,34 +209,40 @@ impl Gift {
         if !rustix::process::geteuid().is_root() || around.user == 0 {
             return None;
         }
-        let owner = Owner::of_service().filter(|it| it.user == around.user)?;
-        let top = missing.unwrap_or(folder).to_owned();
-        let mut foreign = entries(&top).ok();
-        if let Some(all) = &mut foreign {
-            // The restore may replace a file of the user's former member.
-            let is_users = |it: &Path| Owner::of(it).is_ok_and(|it| it.user == owner.user);
-            all.retain(|it| !(it.ends_with(FIXTURES) || it.is_file() && is_users(it)));
-        }
         Some(Self {
-            owner,
-            top,
-            foreign,
+            owner: Owner::of_service().filter(|it| it.user == around.user)?,
+            top: missing.map_or(folder.canonicalize().ok(), |it| Some(it.into()))?,
+            is_new: missing.is_some(),
         })
     }
 
-    fn give(&self) -> io::Result<()> {
-        let Some(foreign) = &self.foreign else {
+    /// Gives the files to the user. Other programs may have files in an existing directory, unless it is
+    /// the data directory.
+    fn give(&self, data_dir: &Path) -> io::Result<()> {
+        if self.is_new {
             return self.owner.take(&self.top);
-        };
-        let mut new = entries(&self.top)?;
-        new.retain(|it| !foreign.contains(it));
-        new.iter().try_for_each(|it| self.owner.take(it))
+        }
+        let mut own = files_of_node(&self.top)?;
+        own.extend(Some(data_dir.canonicalize()?).filter(|it| it.starts_with(&self.top)));
+        own.iter().try_for_each(|it| self.owner.take(it))
     }
 }
 
-fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = std::fs::read_dir(dir)?;
-    entries.map(|entry| Ok(entry?.path())).collect()
+/// Returns the entries that a node has made in its data directory or its log's directory.
+pub fn files_of_node(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let is_nodes = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if path.is_dir() {
+            return NODE_FOLDERS.contains(&&*name);
+        }
+        let number = name.strip_suffix(".wal").or(name.strip_suffix(".spare"));
+        number.is_some_and(|it| it.len() == 16 && it.bytes().all(|byte| byte.is_ascii_digit()))
+            || NODE_FILES.contains(&&*name)
+    };
+    let paths = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
+    paths
+        .filter(|path| path.as_ref().map_or(true, is_nodes))
+        .collect()
 }
 
 /// Creates the temporary directory. It is inside `target`, which may be a mount point.

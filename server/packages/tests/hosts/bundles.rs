@@ -295,4 +295,13 @@ fn a_host_behind_nat_with_a_bundle_of_0_4_0_serves_and_never_starts_empty_beside
     assert_value(&network, "1");
     let owners = on_host("cd /srv/wal; stat -c %U other leases/other app.db.wal");
     assert_eq!(network.run(&owners), "root\nroot\nroot\n");
+
+    // A restore gives the user a data directory of root in the log's directory, and a former member's files.
+    let owners = network.run(&on_host(
+        "systemctl stop etcd; rm -r /srv/wal; install -d -o etcd /srv/wal; mkdir /srv/wal/data
+         touch /srv/wal/other /srv/wal/scrub
+         varvectl snapshot restore b.db --data-dir /srv/wal/data --wal-dir /srv/wal
+         cd /srv/wal; stat -c %U other scrub data data/member/member",
+    ));
+    assert!(owners.ends_with("root\netcd\netcd\netcd\n"), "{owners}");
 }

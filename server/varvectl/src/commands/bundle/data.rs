@@ -10,8 +10,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Command, FromArgMatches};
+use varve_migrate::new_member::files_of_node;
 use varve_migrate::service::Owner;
-use varve_raft::layout::{FIXTURES, LOCK_FILE, Layout, MEMBER_DIR};
+use varve_raft::layout::{LOCK_FILE, Layout, MEMBER_DIR};
 
 use super::UNIT;
 use super::settings::Place;
@@ -24,10 +25,6 @@ use crate::failure::{CtlError, CtlResult, bail, failed};
 const STATE: &str = "/var/lib/etcd";
 const DIR_MODE: u32 = 0o700;
 const PARENT_MODE: u32 = 0o755;
-/// The folders in a node's directories.
-const NODE_FOLDERS: [&str; 2] = [MEMBER_DIR, FIXTURES];
-/// The files in them, besides the segments of its log.
-const NODE_FILES: [&str; 3] = ["scrub", "summary", "leases"];
 
 /// The directories that the unit's next node uses.
 pub(super) struct DataDir {
@@ -111,10 +108,14 @@ impl DataDir {
             fs::remove_dir_all(&member).map_err(|error| unwritable(&member, &error))?;
         }
         // The restore needs an empty data directory, but an earlier call may have made the log's folder in it.
+        // A folder behind a link is elsewhere.
         let is_inside = |it: &&Path| it.starts_with(&self.path);
         let inside = self.folders().flat_map(Path::ancestors).filter(is_inside);
-        for folder in inside.filter(|it| *it != self.path) {
-            let _ = fs::remove_dir(folder);
+        let inside = Vec::from_iter(inside.filter(|it| *it != self.path));
+        if !inside.iter().any(|it| it.is_symlink()) {
+            for folder in inside {
+                let _ = fs::remove_dir(folder);
+            }
         }
         // The restore would create these for root alone.
         let parents = self.folders().filter_map(Path::parent);
@@ -153,8 +154,7 @@ impl DataDir {
 /// Gives root's files of the node in a directory to `owner`. Gives it a directory of root too, if that has
 /// nothing but the way to another of `all` the node's directories, or has such files and is closed to `owner`.
 fn give(folder: &Path, all: &[&Path], owner: Owner) -> io::Result<()> {
-    let paths = entries(folder)?;
-    let own = Vec::from_iter(paths.iter().filter(|path| is_nodes(path)));
+    let own = files_of_node(folder)?;
     for path in &own {
         if path.metadata().is_ok_and(|it| it.uid() == 0) {
             owner.take(path)?;
@@ -162,7 +162,7 @@ fn give(folder: &Path, all: &[&Path], owner: Owner) -> io::Result<()> {
     }
     let about = folder.metadata()?;
     let is_open = rights(&about, owner) == 0o7;
-    if about.uid() == 0 && (is_only_a_way(&paths, all) || !own.is_empty() && !is_open) {
+    if about.uid() == 0 && (is_only_a_way(folder, all)? || !own.is_empty() && !is_open) {
         chown(folder, Some(owner.user), Some(owner.group))?;
     }
     Ok(())
@@ -173,15 +173,10 @@ fn give(folder: &Path, all: &[&Path], owner: Owner) -> io::Result<()> {
 fn give_way(folder: &Path, all: &[&Path], owner: Owner) -> io::Result<()> {
     let about = folder.metadata()?;
     let is_open = rights(&about, owner) & 0o5 == 0o5;
-    if about.uid() == 0 && !is_open && is_only_a_way(&entries(folder)?, all) {
+    if about.uid() == 0 && !is_open && is_only_a_way(folder, all)? {
         chown(folder, Some(owner.user), Some(owner.group))?;
     }
     Ok(())
-}
-
-fn entries(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = fs::read_dir(folder)?;
-    entries.map(|entry| Ok(entry?.path())).collect()
 }
 
 /// Returns the three bits of permission that `owner` has for a file of another user.
@@ -190,9 +185,14 @@ fn rights(about: &Metadata, owner: Owner) -> u32 {
 }
 
 /// Returns whether each entry of a folder leads to one of `all` the node's directories.
-fn is_only_a_way(entries: &[PathBuf], all: &[&Path]) -> bool {
-    let leads_on = |entry: &PathBuf| all.iter().any(|it| it.starts_with(entry));
-    (entries.iter()).all(|it| it.ends_with("lost+found") || leads_on(it))
+fn is_only_a_way(folder: &Path, all: &[&Path]) -> io::Result<bool> {
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if !path.ends_with("lost+found") && !all.iter().any(|it| it.starts_with(&path)) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Creates a folder and those above it, if they are missing, so that all users can enter them under any umask.
@@ -203,17 +203,6 @@ fn create_open(folder: &Path) -> io::Result<()> {
         fs::set_permissions(folder, Permissions::from_mode(PARENT_MODE))?;
     }
     Ok(())
-}
-
-/// Returns whether a node makes such an entry in its data directory or its log's directory.
-fn is_nodes(path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    if path.is_dir() {
-        return NODE_FOLDERS.contains(&&*name);
-    }
-    let number = name.strip_suffix(".wal").or(name.strip_suffix(".spare"));
-    number.is_some_and(|it| it.len() == 16 && it.bytes().all(|byte| byte.is_ascii_digit()))
-        || NODE_FILES.contains(&&*name)
 }
 
 fn in_state(path: String) -> PathBuf {
