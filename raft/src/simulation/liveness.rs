@@ -107,6 +107,7 @@ impl World {
         let terms = self.invariants.terms_led();
         let grants = Inbox::default();
         let mut granted_at = None;
+        let mut has_expired = false;
         while self.schedule.now() < start + OBSERVED_US {
             if granted_at.is_none() {
                 self.grant_lease(&trial, grants.clone());
@@ -121,7 +122,9 @@ impl World {
                 self.demand(&trial, is_served, &format!("{id:x} completes no write"));
             }
             let is_overdue = granted_at.is_some_and(|at| at + MAX_LEASE_US < now);
-            let is_ended = !is_overdue || !self.has_dead_lease(&trial);
+            // Before cluster version 4, a grant that has timed out may still bring the lease back.
+            has_expired |= granted_at.is_some() && !self.has_dead_lease(&trial);
+            let is_ended = has_expired || !is_overdue;
             self.demand(&trial, is_ended, "a lease outlives its holder");
         }
         let has_settled = self.invariants.terms_led() <= terms + MAX_NEW_TERMS;

@@ -230,6 +230,8 @@ fn seeds_that_once_found_a_bug_pass() {
         // The leader of a two-member cluster committed its own removal, and stopped before the
         // other member learned of the commit.
         (8083, 10_000, Profile::Membership),
+        // A late grant brought an expired lease back, and the check took it for the first.
+        (7074, 1_000, Profile::Degraded),
     ] {
         let report = run(Options {
             steps,
