@@ -7,8 +7,6 @@
 
 use std::time::Duration;
 
-use crate::wal::FIRST_MAX_PAYLOAD_BYTES;
-
 /// Returns `usual`, or `small` in builds that explore thread schedules. There, a store must reach
 /// every stage of every background job within a few hundred KiB.
 const fn scaled(usual: u64, small: u64) -> u64 {
@@ -273,7 +271,7 @@ pub(crate) const MAX_LOG_ROOM_BYTES: u64 = 16 << 20;
 /// second one. If the disk then fills up, deletions need that room.
 pub(crate) const VACUUMED_LOG_DIVISOR: u64 = 8;
 /// The least size of that segment, unless the deletion of each key needs less: room for the largest batch.
-pub(crate) const VACUUMED_LOG_BYTES: u64 = FIRST_MAX_PAYLOAD_BYTES as u64 + (64 << 10);
+pub(crate) const VACUUMED_LOG_BYTES: u64 = (4 << 20) + (64 << 10);
 /// Upper bound of the log bytes that a deletion takes besides its key.
 pub(crate) const DELETION_LOG_BYTES: u64 = 32;
 /// Divisor of `LOG_LEAST_SEGMENT_BYTES` that gives the size of a loan (512 KiB): the disk space

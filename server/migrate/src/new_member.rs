@@ -193,7 +193,7 @@ pub(crate) fn offline_config(directory: &Path, engine: &'static str, values: Val
     Config::new(directory, Arc::new(PsyncDisk::new()), Arc::new(open_store))
 }
 
-/// What the user of the packaged service must get after root has filled a directory of that user.
+/// The files that the user of the packaged service must get after root has filled a directory of that user.
 struct Gift {
     owner: Owner,
     /// The topmost directory that gets new files.
