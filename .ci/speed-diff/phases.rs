@@ -123,4 +123,10 @@ impl Contender for Kv {
         self.vacuum()?;
         Ok(self)
     }
+
+    /// Otherwise a build with a slow phase has time for a checkpoint in the background, and gains
+    /// in the later phases, which reuse the freed pages.
+    fn settle(&self) -> AnyResult {
+        Ok(self.checkpoint()?)
+    }
 }
