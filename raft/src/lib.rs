@@ -31,6 +31,7 @@
 //! | `error` | the errors of a node |
 //! | `membership` | the members and their addresses, and changes to them |
 //! | `auth` | users and roles, and what they allow |
+//! | `v2_prefix` | the key prefix of the v2 API |
 //! | `paths` | names in a data directory |
 //! | `tuning` | timeouts, intervals and thresholds |
 
@@ -59,9 +60,10 @@ mod test_stores;
 mod tests;
 mod transport;
 mod tuning;
+pub mod v2_prefix;
 mod wire;
 
-pub use auth::{Auth, ROOT, Role, User};
+pub use auth::{Auth, GUEST, ROOT, Role, User};
 pub use config::{CheckOthers, CheckRestored, Config, Joining, StoreOpener};
 pub use consensus::leases::LeaseTime;
 pub use consensus::proposals::{MAX_PROPOSAL_BYTES, least_version_for};
@@ -73,6 +75,7 @@ pub use data_dir::layout;
 pub use data_dir::member_file::MEMBER_FILE;
 pub use data_dir::meta::{
     auth as stored_auth, cluster_version_in, is_auth_record, members as stored_members,
+    without_token_key,
 };
 pub use error::{RaftError, is_damaged_store};
 pub use log::entry::push_command;

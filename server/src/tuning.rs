@@ -193,6 +193,19 @@ pub(crate) const MAINTENANCE_WARNING_INTERVAL: Duration = Duration::from_secs(60
 /// Maximum interval between two automatic compactions.
 pub(crate) const AUTO_COMPACTION_INTERVAL_MAX: Duration = Duration::from_secs(300);
 
+/// The room on a member's disk below which history without a retention is compacted. It holds a few log
+/// segments, and the pages of a checkpoint.
+pub(crate) const DISK_ROOM_BYTES: u64 = 256 << 20;
+
+/// Interval at which a member compares the room on its disk with [`DISK_ROOM_BYTES`].
+pub(crate) const DISK_ROOM_POLL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The history that is not compacted for room on a disk.
+pub(crate) const HISTORY_KEPT_ON_TIGHT_DISK: Duration = Duration::from_secs(3600);
+
+/// Interval at which an idle wait of `/v2` checks that the cluster still has the same key prefix.
+pub(crate) const V2_PREFIX_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Interval at which automatic compaction compares the number of revisions with its limit.
 pub(crate) const REVISION_COUNT_POLL_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -484,6 +484,7 @@ impl BatchStore for Revisioned {
             return Ok(());
         };
         let mut txn = self.store.begin(BatchOptions::default())?;
+        txn.follow_embedded_rules();
         if room == Room::Reserve {
             txn.use_reserve();
         }

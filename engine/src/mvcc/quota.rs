@@ -1,6 +1,8 @@
 //! The bytes in use of a published state and of an open transaction, and the automatic compaction
 //! of history to stay within the quota.
 
+use varve_types::{ClusterVersion, Rule};
+
 use super::compaction::compact;
 use super::error::Result;
 use super::store::WriteTxn;
@@ -36,10 +38,9 @@ impl WriteTxn<'_> {
         self.writer.state.usage.live
     }
 
-    /// Compacts the oldest history if history takes more than half of the space that live data
-    /// leaves in `quota`. Returns whether it did. All members must call it after the same commands.
+    /// Compacts the oldest history if `quota` is nearly used. Returns whether it did. All members
+    /// must call it after the same commands, and [follow](WriteTxn::follow) the same version.
     ///
-    /// The other half is for the engine's overhead, and for compacted history that is still stored.
     /// The newest revision keeps the values that it replaced, unless they exceed the quota.
     ///
     /// # Errors
@@ -47,7 +48,7 @@ impl WriteTxn<'_> {
     pub fn give_way(&mut self, quota: u64) -> Result<bool> {
         let read = &*self.writer.batch;
         let state = &mut self.writer.state;
-        let allowed = quota.saturating_sub(state.usage.live) / 2;
+        let allowed = allowed_history(quota, state.usage.live, self.writer.version);
         if state.usage.readable() <= allowed {
             return Ok(false);
         }
@@ -65,4 +66,14 @@ impl WriteTxn<'_> {
         }
         Ok(state.compacted > before)
     }
+}
+
+/// Returns the bytes of history that may stay beside `live` bytes. Together they may fill nine tenths
+/// of `quota`, and history may always take half of the room that the live bytes leave.
+fn allowed_history(quota: u64, live: u64, version: ClusterVersion) -> u64 {
+    let half_of_room = quota.saturating_sub(live) / 2;
+    if !version.has(Rule::LongHistory) {
+        return half_of_room;
+    }
+    half_of_room.max((quota - quota / 10).saturating_sub(live))
 }

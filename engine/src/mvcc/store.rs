@@ -416,6 +416,12 @@ impl WriteTxn<'_> {
         self.writer.version = version;
     }
 
+    /// Applies further commands by the rules of an embedded store. Its log records no cluster version,
+    /// so the rules must stay those by which a released record was applied.
+    pub(crate) fn follow_embedded_rules(&mut self) {
+        self.writer.version = ClusterVersion::SEVENTH;
+    }
+
     /// Gives further commands the time at which the leader appended them, in seconds since 1970, instead of
     /// [`BatchOptions::time`].
     ///

@@ -207,7 +207,7 @@ impl Wal {
         Ok((wal, recovered))
     }
 
-    /// Raises the newest segment and all later ones to format 6, so that earlier releases refuse
+    /// Raises the newest segment and all later ones to format 7, so that earlier releases refuse
     /// the log before they change anything. Call it after each open. A group that is too large for
     /// format 1 raises the format to 2. Returns whether the format was lower.
     ///

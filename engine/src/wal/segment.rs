@@ -28,7 +28,7 @@ pub(super) const VERSION: u32 = 1;
 /// The first WAL format version that allows record payloads above 4 MiB.
 pub(super) const LONG_RECORDS_VERSION: u32 = 2;
 /// The highest version that this program reads: see [`Wal::raise_format`](super::Wal::raise_format).
-pub(super) const NEWEST_VERSION: u32 = 6;
+pub(super) const NEWEST_VERSION: u32 = 7;
 // An earlier release mistakes an unknown cluster version for corruption. So each cluster version
 // needs its own log format.
 const _: () = assert!(NEWEST_VERSION + 1 >= varve_types::ClusterVersion::NEWEST.0 as u32);

@@ -33,6 +33,13 @@ pub mod opcode {
     /// The opcode of a transaction with compressed values. Its body begins with the `u32` length of the
     /// plain transaction. It occurs only in the Raft log, from cluster version 7 on.
     pub const COMPRESSED_TXN: u8 = 12;
+    /// The opcode that sets the key prefix of the v2 API, which is its body. It occurs only in the Raft
+    /// log, from cluster version 8 on, and only the replication layer reads it.
+    pub const V2_PREFIX: u8 = 13;
+    /// The opcode that allows anonymous requests to the v2 API. It follows the command that enables
+    /// authentication, and its body is that command's key. It occurs only in the Raft log, from cluster
+    /// version 8 on, and only the replication layer reads it.
+    pub const ALLOW_GUESTS: u8 = 14;
     pub const LEASE_GRANT: u8 = 48;
     pub const LEASE_REVOKE: u8 = 49;
     /// The opcode by which the leader revokes expired leases. It occurs only in the Raft log.

@@ -40,6 +40,16 @@ pub enum Rule {
     CompressedStreams,
     /// The member that proposes a transaction compresses its values.
     CompressedTxns,
+    /// History is compacted early only when the quota is nearly used.
+    LongHistory,
+    /// All keys of a lease are deleted in one revision.
+    AtomicLeaseEnd,
+    /// The store names the key prefix of the v2 API.
+    V2Prefix,
+    /// Anonymous requests are allowed only if the v2 API has enabled authentication.
+    ExplicitGuests,
+    /// The key that signs tokens is one that no backup contains.
+    PrivateTokenKey,
 }
 
 impl Rule {
@@ -62,6 +72,11 @@ impl Rule {
             }
             Self::CompressedStreams => ClusterVersion::SIXTH,
             Self::CompressedTxns => ClusterVersion::SEVENTH,
+            Self::LongHistory
+            | Self::AtomicLeaseEnd
+            | Self::V2Prefix
+            | Self::ExplicitGuests
+            | Self::PrivateTokenKey => ClusterVersion::EIGHTH,
         }
     }
 }

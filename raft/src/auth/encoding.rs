@@ -9,13 +9,17 @@ use varve_types::{DecodeError, Permission, Reader, put_bytes, put_count};
 use super::{Auth, Role, User};
 
 const FORMAT: u8 = 1;
+/// The format with a last byte that says whether guests are allowed.
+const GUESTS_FORMAT: u8 = 2;
 
 impl Auth {
     /// Appends the encoding: `[u8 format = 1][u8 enabled][u64 revision][secret]`, then the users as
     /// `[u32 count]` and for each `[name][password][u64 since][u32 count, roles]`, then the roles as
     /// `[u32 count]` and for each `[name][u32 count, permissions]`. Texts have a `u32` length.
+    /// Format 2 appends `[u8 guests are allowed]`.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&[FORMAT, u8::from(self.is_enabled)]);
+        let format = self.is_open_to_guests.map_or(FORMAT, |_| GUESTS_FORMAT);
+        out.extend_from_slice(&[format, u8::from(self.is_enabled)]);
         out.extend_from_slice(&self.revision.to_le_bytes());
         put_bytes(out, &self.secret);
         put_count(out, self.users.len());
@@ -34,12 +38,14 @@ impl Auth {
             put_count(out, role.len());
             role.iter().for_each(|permission| permission.encode(out));
         }
+        out.extend(self.is_open_to_guests.map(u8::from));
     }
 
     /// Decodes the whole of `bytes`.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        if reader.u8("format of the users")? != FORMAT {
+        let format = reader.u8("format of the users")?;
+        if ![FORMAT, GUESTS_FORMAT].contains(&format) {
             return Err(reader.error("format of the users"));
         }
         let mut auth = Self {
@@ -64,6 +70,9 @@ impl Auth {
             let permissions = (0..permissions).map(|_| Permission::decode(&mut reader));
             let role = permissions.collect::<Result<Role, _>>()?;
             auth.roles.insert(name, role);
+        }
+        if format == GUESTS_FORMAT {
+            auth.is_open_to_guests = Some(reader.u8("whether guests are allowed")? != 0);
         }
         reader.finish()?;
         auth.changed();

@@ -10,6 +10,7 @@ mod key_set;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use sha1::{Digest, Sha1};
 use varve_engine::mvcc::MvccError;
 use varve_types::{
     ApiError, AuthChange, Caller, Check, ClusterVersion, KeyRange, Need, Permission, Rule,
@@ -20,6 +21,9 @@ use self::key_set::KeySet;
 /// The name of the user that must exist, and of the role that allows everything.
 pub const ROOT: &str = "root";
 
+/// The name of the user as whom anonymous requests to the v2 API run, and of that user's role.
+pub const GUEST: &str = "guest";
+
 /// The result of a key lookup: the key, if one was found.
 type FoundKey = Result<Option<Vec<u8>>, MvccError>;
 
@@ -29,6 +33,8 @@ pub struct Auth {
     is_enabled: bool,
     revision: u64,
     secret: Vec<u8>,
+    /// Whether the v2 API has enabled authentication. Not recorded below cluster version 8.
+    is_open_to_guests: Option<bool>,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
     /// The hash of the encoded users and roles. Members compare it to detect divergence.
@@ -61,6 +67,7 @@ impl Default for Auth {
             is_enabled: false,
             revision: 1,
             secret: Vec::new(),
+            is_open_to_guests: None,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
             hash: 0,
@@ -119,11 +126,20 @@ impl Auth {
         &self.secret
     }
 
-    /// Returns whether the token signing key is derived from password hashes, which operators may
-    /// keep in configuration templates. [`opcode::TOKEN_KEY`](varve_types::opcode::TOKEN_KEY)
-    /// replaces such a key.
+    /// Returns whether others may know the token signing key, because it is in a backup or is derived
+    /// from password hashes. [`opcode::TOKEN_KEY`](varve_types::opcode::TOKEN_KEY) replaces such a key.
     pub fn has_weak_key(&self) -> bool {
         self.is_enabled && self.secret.len() != Self::KEY_BYTES
+    }
+
+    /// Returns whether anonymous requests to the v2 API run as the user [`GUEST`].
+    pub fn allows_guests(&self) -> bool {
+        let Some(guest) = self.users.get(GUEST) else {
+            return false;
+        };
+        // Without a record, the role that the v2 API grants to the user shows who has added it.
+        let is_open = (self.is_open_to_guests).unwrap_or_else(|| guest.roles.contains(GUEST));
+        self.is_enabled && is_open && guest.password.is_empty()
     }
 
     /// Returns the last auth revision that revoked all of a user's tokens, through a password
@@ -244,7 +260,8 @@ impl Auth {
     }
 
     /// Applies a change by the rules of a cluster version. From version 5 on, `auth disable`
-    /// revokes all tokens, even at a member that has not applied it yet.
+    /// revokes all tokens, even at a member that has not applied it yet. From version 8 on,
+    /// `auth enable` admits no guests.
     pub(crate) fn change_at(
         &mut self,
         version: ClusterVersion,
@@ -255,7 +272,41 @@ impl Auth {
         if version.has(Rule::RevocableTokens) && was_enabled && !self.is_enabled {
             self.end_tokens();
         }
+        if version.has(Rule::ExplicitGuests) && !was_enabled && self.is_enabled {
+            self.open_to_guests(false);
+        }
         Ok(())
+    }
+
+    /// Makes the changes that a rise of the cluster version requires while authentication is enabled.
+    pub(crate) fn rise(&mut self, before: ClusterVersion, after: ClusterVersion) {
+        let begins = |rule| after.has(rule) && !before.has(rule);
+        if begins(Rule::ExplicitGuests) && self.is_open_to_guests.is_none() {
+            self.open_to_guests(self.allows_guests());
+        }
+        if begins(Rule::PrivateTokenKey) {
+            self.retire_key(); // The backups of earlier releases contain it.
+        }
+    }
+
+    /// Records whether anonymous requests to the v2 API may run as the user [`GUEST`].
+    pub(crate) fn open_to_guests(&mut self, is_open: bool) {
+        self.is_open_to_guests = Some(is_open);
+        self.hash = self.hash_of_encoding();
+    }
+
+    /// Replaces a random token signing key by its hash. The hash does not reveal the key, and its
+    /// length marks it as [weak](Auth::has_weak_key).
+    pub(crate) fn retire_key(&mut self) {
+        if self.secret.len() == Self::KEY_BYTES {
+            self.set_key(&Sha1::digest(&self.secret));
+        }
+    }
+
+    /// Sets the token signing key. That revokes simple tokens, but no session and no JSON Web Token.
+    pub(crate) fn set_key(&mut self, key: &[u8]) {
+        self.secret = key.to_vec();
+        self.hash = self.hash_of_encoding();
     }
 
     /// Replaces the token signing key if it is [weak](Auth::has_weak_key). If the key `was_used`,

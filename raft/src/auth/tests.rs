@@ -252,3 +252,60 @@ fn before_cluster_version_5_disabling_auth_does_not_revoke_tokens() {
         .unwrap();
     assert_eq!(held, earlier);
 }
+
+/// Returns enabled users and roles of an earlier release, with a user `guest` that has `role`.
+fn with_guest(role: &str) -> Auth {
+    let mut auth = Auth::default();
+    let guest = AuthChange::AddUser {
+        name: text(GUEST),
+        password: String::new(),
+    };
+    let secret = vec![1; Auth::KEY_BYTES];
+    for change in [
+        add_user(ROOT),
+        grant_role(ROOT, ROOT),
+        AuthChange::AddRole { name: text(role) },
+        guest,
+        grant_role(GUEST, role),
+        AuthChange::Enable { secret },
+    ] {
+        auth.change_at(ClusterVersion::SEVENTH, &change).unwrap();
+    }
+    auth
+}
+
+#[test]
+fn an_upgrade_keeps_only_the_guests_that_the_v2_api_has_added() {
+    for (role, is_open) in [(GUEST, true), ("visitors", false)] {
+        let mut auth = with_guest(role);
+        assert_eq!(auth.allows_guests(), is_open);
+        auth.rise(ClusterVersion::SEVENTH, ClusterVersion::EIGHTH);
+        // From here on, the role has no meaning.
+        let _ = auth.change(&AuthChange::AddRole { name: text(GUEST) });
+        auth.change(&grant_role(GUEST, GUEST)).unwrap();
+        assert_eq!(auth.allows_guests(), is_open);
+        let mut bytes = Vec::new();
+        auth.encode(&mut bytes);
+        assert_eq!((bytes[0], bytes[bytes.len() - 1]), (2, u8::from(is_open)));
+        assert_eq!(Auth::decode(&bytes).unwrap(), auth);
+    }
+}
+
+#[test]
+fn enabling_authentication_admits_no_guests() {
+    let mut auth = with_guest(GUEST);
+    let secret = vec![2; Auth::KEY_BYTES];
+    for change in [AuthChange::Disable, AuthChange::Enable { secret }] {
+        auth.change_at(ClusterVersion::EIGHTH, &change).unwrap();
+    }
+    assert!(!auth.allows_guests());
+}
+
+#[test]
+fn the_rise_to_version_8_retires_the_key_that_earlier_backups_contain() {
+    let mut auth = with_guest(GUEST);
+    auth.rise(ClusterVersion::SIXTH, ClusterVersion::SEVENTH);
+    assert!(!auth.has_weak_key());
+    auth.rise(ClusterVersion::SEVENTH, ClusterVersion::EIGHTH);
+    assert!(auth.has_weak_key());
+}

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use varve_engine::mvcc::View;
+use varve_engine::mvcc::{SnapshotSource, View};
 use varve_types::{ClusterVersion, DecodeError, Reader};
 
 use crate::auth::Auth;
@@ -25,6 +25,16 @@ pub fn auth(view: &View) -> Result<Auth, RaftError> {
     Auth::decode(&bytes).map_err(|error| {
         RaftError::Inconsistent(format!("the users and roles in the store: {error}"))
     })
+}
+
+/// Returns `source`, which streams `view`, without the key that signs tokens. So a backup is no
+/// credential of the running cluster. Fails if users and roles cannot be read.
+pub fn without_token_key(source: SnapshotSource, view: &View) -> Result<SnapshotSource, RaftError> {
+    let mut auth = auth(view)?;
+    auth.retire_key();
+    let mut bytes = Vec::new();
+    auth.encode(&mut bytes);
+    Ok(source.replacing(AUTH, bytes))
 }
 
 /// Reads the membership. Returns `None` for a new store.

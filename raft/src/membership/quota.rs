@@ -9,6 +9,7 @@
 //! member compacts the same history as part of the write that needs the space. So neither a burst
 //! of writes nor a change of the leader can outrun the compaction.
 
+use varve_engine::mvcc::View;
 use varve_types::{AlarmAction, AlarmKind, AlarmRequest, ClusterVersion, Quota};
 
 use crate::membership::Membership;
@@ -32,6 +33,15 @@ impl Membership {
     /// Returns whether history is compacted early, so that only live data can use up the quota.
     pub fn history_gives_way(&self) -> bool {
         self.gives_way
+    }
+
+    /// Returns the bytes of `view` that stop writes once they reach the quota.
+    pub fn counted_bytes(&self, view: &View) -> u64 {
+        if self.gives_way {
+            view.live_bytes()
+        } else {
+            view.bytes_in_use()
+        }
     }
 
     /// Raises or clears the NOSPACE alarm. `due` comes from [`Membership::due_alarm`].

@@ -60,13 +60,14 @@ mod tests {
             (&[3][..], &held, false, 1),
             (&[2], &held, true, 2),
             (&[], &free, false, 2),
-            (&[8], &free, false, 2),
+            (&[9], &free, false, 2),
             (&[3], &free, true, 3),
             (&[1], &held, true, 3),
             (&[4], &free, true, 4),
             (&[5], &free, true, 5),
             (&[6], &free, true, 6),
             (&[7], &free, true, 7),
+            (&[8], &free, true, 8),
         ] {
             assert_eq!(members.raise_version(body, auth).is_ok(), is_done);
             assert_eq!(members.cluster_version(), ClusterVersion(version));

@@ -23,6 +23,7 @@ use crate::membership::Membership;
 use crate::membership::change::{Change, Tagged};
 use crate::node::metrics::OPERATIONS;
 use crate::node::notices::Notices;
+use crate::v2_prefix;
 
 /// The numbers of successful and of refused commands, for each operation.
 pub(super) type Operations = [[u32; 2]; OPERATIONS.len()];
@@ -222,6 +223,12 @@ impl<'a> ApplyBatch<'a> {
                 }
                 Err(_) if opcode == opcode::CLUSTER_VERSION => self.raise_version(body),
                 Err(_) if opcode == opcode::TOKEN_KEY => Ok(self.replace_key(body, &caller)),
+                Err(_) if opcode == opcode::ALLOW_GUESTS && self.follows(Rule::ExplicitGuests) => {
+                    Ok(self.allow_guests(body))
+                }
+                Err(_) if opcode == opcode::V2_PREFIX && self.follows(Rule::V2Prefix) => {
+                    Ok(self.set_v2_prefix(txn, body)?)
+                }
                 Err(error) => Err(error),
             };
             self.count_operation(opcode, result.is_err());
@@ -240,7 +247,7 @@ impl<'a> ApplyBatch<'a> {
         body: &'c [u8],
     ) -> (Result<Command<'c>, ApiError>, CompressedValues<'c>) {
         if opcode == opcode::COMPRESSED_TXN
-            && self.members().cluster_version().has(Rule::CompressedTxns)
+            && self.follows(Rule::CompressedTxns)
             && let Some((txn, values)) = CompressedValues::split(body)
         {
             self.decompressed_bytes += Command::saved_bytes(opcode, body);
@@ -266,7 +273,7 @@ impl<'a> ApplyBatch<'a> {
         command: Command<'c>,
         caller: &Caller,
     ) -> Result<Result<Command<'c>, ApiError>, RaftError> {
-        let auth = self.changed_auth.as_ref().unwrap_or(self.auth);
+        let auth = self.auth();
         let needs = |check: &mut Check<'_>| command.needs(check);
         match auth.check(caller, needs, |id, from| txn.lease_key_from(id, from)) {
             Ok(()) => Ok(Ok(command)),
@@ -276,27 +283,51 @@ impl<'a> ApplyBatch<'a> {
     }
 
     fn change_auth(&mut self, change: &AuthChange) -> Result<CommandResponse, ApiError> {
-        let mut auth = self.changed_auth.as_ref().unwrap_or(self.auth).clone();
+        let mut auth = self.auth().clone();
         auth.change_at(self.members().cluster_version(), change)?;
         self.changed_auth = Some(auth);
         Ok(CommandResponse::Auth)
     }
 
     /// Replaces a weak token signing key. With a `caller`, this command directly follows a client's
-    /// change of root's password, so the weak key has signed no token yet. Without one, the node
-    /// itself has proposed to replace the key of an earlier release.
+    /// change of root's password, which has revoked all tokens. Without one, the node itself has
+    /// proposed it. From cluster version 8 on, a weak key admits nobody, so its replacement need not
+    /// revoke anything else.
     fn replace_key(&mut self, key: &[u8], caller: &Option<Caller>) -> CommandResponse {
-        let known = self.changed_auth.as_ref().unwrap_or(self.auth);
-        if known.has_weak_key() {
-            let mut auth = known.clone();
-            auth.replace_weak_key(key, caller.is_none());
-            if caller.is_none() {
-                let line = "a random key signs tokens from now on, and all clients log in again";
-                self.notices.info(line.to_owned());
-            }
-            self.changed_auth = Some(auth);
+        if !self.auth().has_weak_key() {
+            return CommandResponse::Auth;
+        }
+        if self.follows(Rule::PrivateTokenKey) {
+            self.change_users().set_key(key);
+        } else {
+            self.change_users().replace_weak_key(key, caller.is_none());
+        }
+        if caller.is_none() {
+            let line = "a random key signs tokens from now on, and all clients log in again";
+            self.notices.info(line.to_owned());
         }
         CommandResponse::Auth
+    }
+
+    /// Allows anonymous requests to the v2 API, if the preceding command has enabled authentication.
+    /// Only then is that command's `key` the one that signs tokens.
+    fn allow_guests(&mut self, key: &[u8]) -> CommandResponse {
+        if self.auth().is_enabled() && self.auth().secret() == key {
+            self.change_users().open_to_guests(true);
+        }
+        CommandResponse::Auth
+    }
+
+    fn set_v2_prefix(
+        &mut self,
+        txn: &mut WriteTxn<'_>,
+        prefix: &[u8],
+    ) -> Result<CommandResponse, RaftError> {
+        txn.put_meta(v2_prefix::RECORD, prefix)?;
+        let shown = prefix.escape_ascii();
+        self.notices
+            .info(format!("/v2 has the keys that start with \"{shown}/\""));
+        Ok(CommandResponse::MemberAttributes)
     }
 
     /// Applies a command if it fits into the quota.
@@ -365,18 +396,22 @@ impl<'a> ApplyBatch<'a> {
         quota: Quota,
     ) -> Result<CommandResponse, RaftError> {
         self.change_members().set_quota(quota);
+        txn.follow(self.members().cluster_version());
         self.judge_space(txn, false)?;
         Ok(CommandResponse::Quota)
     }
 
     fn raise_version(&mut self, body: &[u8]) -> Result<CommandResponse, ApiError> {
         let mut members = self.members().clone();
-        members.raise_version(body, self.changed_auth.as_ref().unwrap_or(self.auth))?;
+        members.raise_version(body, self.auth())?;
         let before = self.members().cluster_version();
         let after = members.cluster_version();
         if after > before {
             let line = format!("the cluster version rises from {before} to {after}");
             self.notices.info(line);
+            if self.auth().is_enabled() {
+                self.change_users().rise(before, after);
+            }
         }
         self.changed = Some(members);
         Ok(CommandResponse::MemberAttributes)
@@ -416,6 +451,20 @@ impl<'a> ApplyBatch<'a> {
 
     fn change_members(&mut self) -> &mut Membership {
         self.changed.get_or_insert_with(|| self.membership.clone())
+    }
+
+    /// Returns whether the cluster version has `rule` as of the last command.
+    fn follows(&self, rule: Rule) -> bool {
+        self.members().cluster_version().has(rule)
+    }
+
+    /// Returns the users and roles as of the last command.
+    fn auth(&self) -> &Auth {
+        self.changed_auth.as_ref().unwrap_or(self.auth)
+    }
+
+    fn change_users(&mut self) -> &mut Auth {
+        self.changed_auth.get_or_insert_with(|| self.auth.clone())
     }
 
     /// Returns whether the CORRUPT alarm is on. Writes are refused then, as in etcd.

@@ -14,7 +14,7 @@ use super::plan::Profile;
 use super::requests;
 use super::schedule::SECOND;
 use super::world::{Outcomes, World};
-use crate::auth::{Auth, ROOT};
+use crate::auth::{Auth, GUEST, ROOT};
 use crate::config::Joining;
 use crate::membership::change::Change;
 use crate::membership::identity;
@@ -208,27 +208,35 @@ impl World {
         }
     }
 
-    /// Enables authentication with a weak token signing key, and then replaces that key.
+    /// Enables authentication for root and guests with a weak token signing key, replaces that key, and
+    /// sets the key prefix of the v2 API.
     fn replace_token_key(&mut self, at: u64) {
         let Some(node) = self.node(at) else {
             return;
         };
-        let root = || ROOT.to_owned();
-        let name = root();
-        let password = "hash".to_owned();
-        let user = root();
-        let role = root();
-        let secret = b"hash".to_vec();
-        for change in [
-            AuthChange::AddUser { name, password },
-            AuthChange::GrantRole { user, role },
-            AuthChange::Enable { secret },
-        ] {
-            requests::propose(&node.handle, &Command::Auth(change), |_| {});
+        let change = |change| requests::propose(&node.handle, &Command::Auth(change), |_| {});
+        for (name, password) in [(ROOT, "hash"), (GUEST, "")] {
+            change(AuthChange::AddUser {
+                name: name.to_owned(),
+                password: password.to_owned(),
+            });
         }
-        let key = [at as u8; Auth::KEY_BYTES];
-        let replacement = Proposal::of_encoded(opcode::TOKEN_KEY, &key, Responder::new(drop));
-        node.handle.propose(replacement);
+        change(AuthChange::GrantRole {
+            user: ROOT.to_owned(),
+            role: ROOT.to_owned(),
+        });
+        let weak = b"hash";
+        change(AuthChange::Enable {
+            secret: weak.to_vec(),
+        });
+        for (opcode, body) in [
+            (opcode::ALLOW_GUESTS, &weak[..]),
+            (opcode::TOKEN_KEY, &[at as u8; Auth::KEY_BYTES]),
+            (opcode::V2_PREFIX, &at.to_le_bytes()),
+        ] {
+            let proposal = Proposal::of_encoded(opcode, body, Responder::new(drop));
+            node.handle.propose(proposal);
+        }
     }
 
     fn new_member(&mut self, is_learner: bool) -> membership::Member {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use varve_engine::backend::{Applied, Backend};
 use varve_engine::mvcc::{
     BatchOptions, CompactBudget, IncrementSink, MvccError, SnapshotFileReader, SnapshotInfo,
-    SnapshotSink, Store, WriteTxn,
+    SnapshotSink, Store, View, WriteTxn,
 };
 use varve_engine::wal::{Identity, Wal, WalConfig};
 use varve_types::{
@@ -30,6 +30,7 @@ use crate::data_dir::store_files::{FIRST_STORE, StoreFiles};
 use crate::error::RaftError;
 use crate::log::record::Marker;
 use crate::membership::identity;
+use crate::v2_prefix;
 
 /// A dummy key that a restore puts and deletes when it raises the store's revision (`Config::restore_bump`).
 /// These two writes create the last two revisions.
@@ -202,13 +203,12 @@ fn finish(
         index: snapshot.applied.index.max(1),
     };
     let mut store = Store::open(backend.clone())?;
+    let former = store.view();
     let mut txn = store.begin(BatchOptions::default())?;
     txn.put_meta(meta::MEMBERS, &meta::encode_members(&membership))?;
-    if let Some(auth) = loaded.auth {
-        let mut bytes = Vec::new();
-        auth.encode(&mut bytes);
-        txn.put_meta(meta::AUTH, &bytes)?;
-    }
+    adopt_users(&mut txn, &former, loaded.auth)?;
+    adopt_v2_keys(&mut txn, &former)?;
+    drop(former);
     if config.restore_bump > 0 {
         bump(&mut txn, config.restore_bump)?;
     }
@@ -247,6 +247,34 @@ fn finish(
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
     })
+}
+
+/// Stores the `imported` users and roles, or else those of `former`, so that neither the backup nor a
+/// user of etcd that happens to be called `guest` opens the new cluster.
+fn adopt_users(
+    txn: &mut WriteTxn<'_>,
+    former: &View,
+    imported: Option<Auth>,
+) -> Result<(), RaftError> {
+    let is_imported = imported.is_some();
+    let mut auth = imported.map_or_else(|| meta::auth(former), Ok)?;
+    if !is_imported {
+        auth.retire_key();
+    } else if auth.allows_guests() {
+        auth.open_to_guests(false);
+    }
+    let mut bytes = Vec::new();
+    auth.encode(&mut bytes);
+    Ok(txn.put_meta(meta::AUTH, &bytes)?)
+}
+
+/// Lets the v2 API keep the keys that it has written in a Varve cluster without a prefix.
+fn adopt_v2_keys(txn: &mut WriteTxn<'_>, former: &View) -> Result<(), RaftError> {
+    let had_no_prefix = meta::members(former)?.is_some() && v2_prefix::stored(former)?.is_none();
+    if had_no_prefix && v2_prefix::has_shared_keys(former) {
+        txn.put_meta(v2_prefix::RECORD, b"")?;
+    }
+    Ok(())
 }
 
 /// Returns the id of the new cluster. Every member computes the same one from the same backup.

@@ -173,7 +173,7 @@ fn data_directories_and_snapshots_of_earlier_releases_open_with_all_their_data()
         let length = file.len() as u64;
         let open = || SnapshotFileReader::new(Cursor::new(&file), length).unwrap();
         let restored = restore(&config(&path("restored")), &mut open()).unwrap();
-        assert_eq!(log_format(&path("restored")), 6);
+        assert_eq!(log_format(&path("restored")), 7);
         assert_eq!(open().outline().unwrap().info(), Some(restored.snapshot));
         let (node, view) = release.open(&path("restored"), release.snapshot);
         compare(&view);
@@ -199,7 +199,7 @@ fn directories_of_cluster_versions_3_to_5_keep_their_data_and_get_the_newest_log
         let (node, _) = release.open(folder.path(), release.killed);
         assert_eq!(node.handle().members().cluster_version().0, version);
         node.shutdown().unwrap();
-        assert_eq!(log_format(folder.path()), 6);
+        assert_eq!(log_format(folder.path()), 7);
     }
 }
 
@@ -274,6 +274,28 @@ fn a_directory_of_cluster_version_7_opens_with_all_its_data() {
         let value = view.get(key.as_bytes(), |kv| kv.value.to_vec()).unwrap();
         assert_eq!(value, Some(format!("{lines}{key} version 4").into_bytes()));
     }
+}
+
+/// The fixture is a sole member, which was killed. `/v2` has written its keys and enabled authentication.
+#[test]
+fn a_directory_of_cluster_version_8_opens_with_its_v2_prefix_and_its_guests() {
+    let release = Release {
+        commit: "log-7",
+        users: &["guest", "root"],
+        leases: 0,
+        history: &[(2, 2)],
+        ..RELEASES[2]
+    };
+    let folder = tempfile::tempdir().unwrap();
+    Archive::new(release.file("killed.tar"))
+        .unpack(&folder)
+        .unwrap();
+    assert_eq!(log_format(folder.path()), 7);
+    let (node, view) = release.open(folder.path(), (3, 3));
+    assert_eq!(node.handle().members().cluster_version().0, 8);
+    let prefix = varve_raft::v2_prefix::stored(&view).unwrap();
+    assert_eq!(prefix.as_deref(), Some(&b"_varve/v2"[..]));
+    assert!(node.handle().auth().allows_guests());
 }
 
 /// Each upgrade step is durable when it returns, so the test covers every state that a killed

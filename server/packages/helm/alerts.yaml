@@ -96,7 +96,7 @@ groups:
         annotations:
           summary: Member {{ $labels.instance }} refuses requests at the limit of --client-memory-mib.
       - alert: VarveQuotaIsNearlyUsedUp
-        expr: varve_quota_live_bytes / (etcd_server_quota_backend_bytes > 0) > 0.9
+        expr: varve_quota_counted_bytes / (etcd_server_quota_backend_bytes > 0) > 0.9
         for: 10m
         labels:
           severity: critical
@@ -110,11 +110,11 @@ groups:
         annotations:
           summary: Member {{ $labels.instance }} will use up its quota within 4 hours.
       - alert: VarveCutsHistoryShort
-        expr: increase(varve_early_compactions_total[1h]) > 0
+        expr: increase(varve_early_compactions_total[1h]) > 0 and varve_history_has_retention == 1
         labels:
           severity: warning
         annotations:
-          summary: Member {{ $labels.instance }} compacts history early, to stay within its quota.
+          summary: Member {{ $labels.instance }} keeps less history than its retention, to stay within its quota.
       - alert: VarveHasAnAlarm
         expr: varve_alarms > 0
         for: 1m

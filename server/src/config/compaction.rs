@@ -1,9 +1,10 @@
-//! `--auto-compaction-mode` and `--auto-compaction-retention`.
+//! `--auto-compaction-mode`, `--auto-compaction-retention` and `--early-compaction`.
 
 use std::fmt;
 use std::time::Duration;
 
 use super::values::{duration, number};
+use super::{Called, Config};
 
 /// How much history automatic compaction keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
@@ -30,6 +31,22 @@ pub(super) enum RetentionError {
          automatic compaction off"
     )]
     NoPeriod(String),
+}
+
+/// Derives how much history the node keeps. A retention that the operator names is a guarantee, because a
+/// write that the quota rejects can be retried, but compacted history cannot be recovered. Without one,
+/// history stays until the quota is nearly used.
+pub(super) fn finish(config: &mut Config, given: &[&str]) -> Result<(), RetentionError> {
+    let is_named = given.contains(&"auto-compaction-retention");
+    config.early_compaction &= !is_named || given.contains(&"early-compaction");
+    // etcd has no default retention, so its users expect none.
+    let has_default = config.compacts_by_period && config.called == Called::Varve;
+    let is_unbounded = !config.early_compaction || config.quota_bytes == 0;
+    if is_named || has_default && is_unbounded {
+        config.auto_compaction =
+            AutoCompaction::parse(config.compacts_by_period, &config.compaction_retention)?;
+    }
+    Ok(())
 }
 
 impl AutoCompaction {

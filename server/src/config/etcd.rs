@@ -61,8 +61,6 @@ unused! {
         ["grpc-keepalive-min-time"] [];
     "an address can always be used again at once":
         [] ["socket-reuse-address"];
-    "/v2 and /v3 always have the same keys":
-        ["v2-deprecation", "experimental-enable-v2v3"] [];
     "there are no downgrades":
         ["downgrade-check-time"] ["next-cluster-version-compatible"];
     "a node has no profiler of its own; use perf":

@@ -26,6 +26,7 @@ mod port;
 mod setting_error;
 mod tls;
 mod urls;
+mod v2;
 mod validate;
 mod values;
 
@@ -192,6 +193,8 @@ enum DefaultsError {
     #[error(transparent)]
     Retention(#[from] compaction::RetentionError),
     #[error(transparent)]
+    V2(#[from] v2::V2Conflict),
+    #[error(transparent)]
     InitialCluster(#[from] varve_raft::InitialClusterError),
 }
 
@@ -226,17 +229,8 @@ fn finish(config: &mut Config, given: &[&str]) -> Result<(), DefaultsError> {
     config.token_given = given.contains(&"initial-cluster-token")
         && !config.discovery.is_set()
         && !config.formation.is_set();
-    let has_default_period = config.compacts_by_period && config.called == Called::Varve;
-    if !has_default_period && !given.contains(&"auto-compaction-retention") {
-        config.compaction_retention = "0".to_owned();
-    }
-    config.auto_compaction =
-        AutoCompaction::parse(config.compacts_by_period, &config.compaction_retention)?;
-    // An explicit retention of 0 turns early compaction off, unless `--early-compaction` is given.
-    // A write that the quota rejects can be retried, but compacted history cannot be recovered.
-    let keeps_all = config.auto_compaction == AutoCompaction::Off
-        && given.contains(&"auto-compaction-retention");
-    config.early_compaction &= !keeps_all || given.contains(&"early-compaction");
+    compaction::finish(config, given)?;
+    v2::finish(config, given)?;
     if !config.cluster_given {
         let pair = |url| format!("{}={url}", config.name);
         let pairs = Vec::from_iter(config.advertise_peer_urls.iter().map(pair)).join(",");
@@ -290,16 +284,30 @@ mod tests {
     }
 
     #[test]
-    fn early_compaction_is_on_by_default_unless_the_retention_is_zero() {
-        for (line, is_early) in [
-            ("", true),
-            ("--auto-compaction-retention 72", true),
-            ("--auto-compaction-mode revision", true),
-            ("--auto-compaction-retention 0", false),
-            ("--auto-compaction-retention 0 --early-compaction", true),
-            ("--early-compaction=false", false),
+    fn history_stays_until_its_room_is_needed_and_a_named_retention_is_a_guarantee() {
+        let hours = |count: u64| AutoCompaction::Periodic(Duration::from_secs(count * 3600));
+        let all = AutoCompaction::Off;
+        for (line, kept, is_early) in [
+            ("", all, true),
+            ("--auto-compaction-mode revision", all, true),
+            ("--auto-compaction-retention 72", hours(72), false),
+            (
+                "--auto-compaction-retention 72 --early-compaction",
+                hours(72),
+                true,
+            ),
+            ("--auto-compaction-retention 0", all, false),
+            (
+                "--auto-compaction-retention 0 --early-compaction",
+                all,
+                true,
+            ),
+            ("--early-compaction=false", hours(1), false),
+            ("--quota-backend-bytes -1", hours(1), true),
         ] {
-            assert_eq!(run(line, &[]).unwrap().early_compaction, is_early, "{line}");
+            let config = run(line, &[]).unwrap();
+            assert_eq!(config.auto_compaction, kept, "{line}");
+            assert_eq!(config.early_compaction, is_early, "{line}");
         }
     }
 

@@ -42,6 +42,9 @@ pub struct Config {
     /// (`--grpc-keepalive-timeout`).
     pub keepalive_timeout: Duration,
     pub http: HttpAccess,
+    pub(super) is_v2_deprecated: bool,
+    /// The key prefix of `/v2` without a final slash, if `--experimental-enable-v2v3` names one.
+    pub(crate) v2_prefix: Option<String>,
     /// The etcd version that the node reports to clients (`--emulated-etcd-version`).
     pub etcd_version: EtcdVersion,
     pub advertise_client_urls: Vec<Url>,

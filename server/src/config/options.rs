@@ -16,7 +16,9 @@ use super::values::{
     ValueError, address, boolean, duration, lacks_unit, list, number, path, positive, trimmed,
     verbatim, word,
 };
-use super::{AuthToken, ClusterState, Config, Console, Disk, Engine, LogLevel, Url, auth, etcd};
+use super::{
+    AuthToken, ClusterState, Config, Console, Disk, Engine, LogLevel, Url, auth, etcd, v2,
+};
 use crate::telemetry::logging::{Output, RotationOptions};
 use crate::tuning::SHORTEST_MEANT_DURATION;
 
@@ -265,7 +267,20 @@ settings! {
     Member "enable-grpc-gateway" = "true" => http.v3: boolean,
         "Serve etcd's JSON API under /v3.";
     Member "enable-v2" = "true" => http.v2: boolean,
-        "Serve etcd's /v2 API.";
+        "Serve etcd's /v2 API. Defaults to false with --enable-grpc-gateway=false.";
+    Member "v2-deprecation" = "not-yet",
+        "Any stage of etcd's other than 'not-yet', such as 'write-only', closes the /v2 API. No stage\n\
+         deletes its keys.",
+        |config, text| config.is_v2_deprecated = word(text, &[
+            ("not-yet", false),
+            ("write-only", true),
+            ("write-only-skip-check", true),
+            ("write-only-drop-data", true),
+            ("gone", true),
+        ])?;
+    Member "experimental-enable-v2v3" = "" => v2_prefix: v2::prefix,
+        "Key prefix of the /v2 API, which the cluster adopts once all members name it. '/' shares the\n\
+         keys with the other APIs. A new cluster starts with _varve/v2.";
     Member "emulated-etcd-version" = "3.6.14" => etcd_version: str::parse,
         "Version of etcd that clients see in Status, /version and the metrics. Below 3.6.0, replies\n\
          lack the fields that etcd 3.6 has added to them.";
@@ -385,9 +400,9 @@ settings! {
             bytes => u64::try_from(bytes).unwrap_or(0),
         };
     Storage "early-compaction" = "true" => early_compaction: boolean,
-        "Compact the oldest history, regardless of retention, once history fills half of the quota\n\
-         not used by live data. If false, writes are rejected when the quota is exhausted. Defaults\n\
-         to false if --auto-compaction-retention is explicitly 0.";
+        "Compact the oldest history, regardless of retention, once the quota is nearly used. If false,\n\
+         writes are rejected when the quota is exhausted. Defaults to false if\n\
+         --auto-compaction-retention is set.";
     Storage "auto-compaction-mode" = "periodic",
         "Retention mode of automatic compaction: 'periodic' keeps history for a period of time,\n\
          'revision' keeps a number of revisions.",
@@ -395,7 +410,8 @@ settings! {
             word(text, &[("periodic", true), ("revision", false)])?;
     Storage "auto-compaction-retention" = "1h",
         "How much history automatic compaction keeps: a period such as 30m, or a number of hours or\n\
-         revisions. 0 to disable. Defaults to 0 in 'revision' mode or when invoked as etcd.",
+         revisions. 0 keeps all. If this flag is not set, history stays until its room is needed, and\n\
+         the default applies only without a quota or without early compaction.",
         |config, text| config.compaction_retention = match unquoted(text) {
             "" => return Err(SettingError::NoRetention),
             text => text.to_owned(),

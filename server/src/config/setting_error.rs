@@ -31,6 +31,8 @@ pub(super) enum SettingError {
     NoRetention,
     #[error("must be at most {max}")]
     TooLarge { max: usize },
+    #[error("must have at most {max} bytes")]
+    TooLong { max: usize },
     #[error("unrecognized level: {0:?}")]
     UnknownLevel(String),
     /// A URL, an engine name or an etcd version is invalid. Their public parsers return errors as

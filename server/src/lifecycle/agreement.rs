@@ -1,4 +1,5 @@
-//! The members agree on the cluster version, on the quota, and on a random key for tokens.
+//! The members agree on the cluster version, the key prefix of `/v2`, the quota, and a random key for
+//! tokens.
 //!
 //! Each member proposes a higher cluster version once all members support it. The leader proposes
 //! the quota that keeps the most history, so the flags of one member never remove history that the
@@ -16,6 +17,7 @@ use varve_protocol::WireError;
 use varve_raft::{Auth, Member, Membership};
 use varve_types::{ApiError, ClusterVersion, Command, Quota, Rule, opcode};
 
+use super::v2_prefix::{self, PrefixObstacle};
 use crate::login::{LoginError, random_bytes};
 use crate::members::{Features, Wishes, peer_client};
 use crate::service::{Guarded, Service, ask, propose_own};
@@ -110,6 +112,8 @@ enum Obstacle {
     NewKey(#[from] LoginError),
     #[error("cannot replace the key for tokens yet: {error}")]
     ReplaceKey { error: ApiError },
+    #[error(transparent)]
+    Prefix(#[from] PrefixObstacle),
     #[error("cannot set the quota yet: {error}")]
     SetQuota { error: WireError },
     #[error(
@@ -131,10 +135,14 @@ async fn agree(
         return Ok(false);
     };
     let mut obstacle = raise_version(service, &answers, allowed).await;
-    // The first quota tells that the version is set.
+    // The first quota tells that the version and the prefix are set.
     if leads && !matches!(obstacle, Some(Obstacle::RaiseVersion { .. })) {
-        obstacle = obstacle.or(set_quota(service, &answers).await);
         obstacle = replace_weak_key(service).await.err().or(obstacle);
+        v2_prefix::set(service, &answers).await?;
+        obstacle = obstacle.or(set_quota(service, &answers).await);
+        obstacle = obstacle.or(v2_prefix::check_flags(service, &answers)
+            .err()
+            .map(Obstacle::from));
     }
     let answered = answers
         .iter()
@@ -153,7 +161,7 @@ async fn raise_version(
     allowed: ClusterVersion,
 ) -> Option<Obstacle> {
     let current = service.node.members().cluster_version();
-    let follows = |answer: &Option<Features>| answer.map_or(current, |it| it.follows());
+    let follows = |answer: &Option<Features>| answer.as_ref().map_or(current, Features::follows);
     let lowest = answers.iter().map(|(id, it)| (follows(it), *id)).min();
     let (version, id) = lowest.unwrap_or((allowed, 0));
     if version.min(allowed) > current {
@@ -168,8 +176,8 @@ async fn raise_version(
     })
 }
 
-/// Replaces the key that signs auth tokens with a random key, if the current one is a password hash
-/// and all members support the change.
+/// Replaces the key that signs auth tokens with a random key, if the current one is weak and all
+/// members support the change.
 async fn replace_weak_key(service: &Service) -> Result<(), Obstacle> {
     let node = &service.node;
     if !node.auth().has_weak_key() || !node.members().cluster_version().has(Rule::RevocableTokens) {
@@ -184,10 +192,10 @@ async fn replace_weak_key(service: &Service) -> Result<(), Obstacle> {
 /// the error if that fails, or the reason why the quota differs from this member's flags.
 async fn set_quota(service: &Arc<Service>, answers: &Answers) -> Option<Obstacle> {
     let members = service.node.members();
-    let own = service.cluster.wishes;
+    let own = &service.cluster.wishes;
     let others = answers
         .iter()
-        .map(|(_, answer)| answer.and_then(|it| it.wishes));
+        .map(|(_, answer)| answer.as_ref()?.wishes.as_ref());
     let (bytes, is_early) = common_quota(own, others, &members);
     let gives_way = is_early && bytes > 0 && members.cluster_version().has(Rule::EarlyCompaction);
     let mut quota = Quota {
@@ -209,12 +217,12 @@ async fn set_quota(service: &Arc<Service>, answers: &Answers) -> Option<Obstacle
 
 /// Returns the largest quota that a member wants, and whether all want early compaction. A member
 /// that does not report its settings is taken to want the current quota.
-fn common_quota(
-    own: Wishes,
-    others: impl Iterator<Item = Option<Wishes>>,
+fn common_quota<'w>(
+    own: &Wishes,
+    others: impl Iterator<Item = Option<&'w Wishes>>,
     members: &Membership,
 ) -> (u64, bool) {
-    let of = |wishes: Wishes| (wishes.quota_bytes, wishes.early_compaction);
+    let of = |wishes: &Wishes| (wishes.quota_bytes, wishes.early_compaction);
     let set = members
         .quota()
         .map(|it| (it.bytes, members.history_gives_way()));

@@ -1,5 +1,6 @@
 //! Automatic compaction: the leader removes old history, as `--auto-compaction-retention` says.
-//! It removes none while another member is set to keep more.
+//! It removes none while another member is set to keep more. Without a retention, history stays until
+//! the quota is nearly used, or until a member's disk runs short of room.
 //!
 //! Every member notes which revision was the newest at what time, by its monotonic clock. So a new
 //! leader knows the age of everything that was written since it started, and a wall clock that
@@ -19,6 +20,7 @@ use crate::service::{Guarded, Service};
 use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::{
     AUTO_COMPACTION_DELAY, AUTO_COMPACTION_INTERVAL_MAX, AUTO_COMPACTION_START_DELAY,
+    DISK_ROOM_BYTES, DISK_ROOM_POLL_INTERVAL, HISTORY_KEPT_ON_TIGHT_DISK,
     MAINTENANCE_WARNING_INTERVAL, REVISION_COUNT_POLL_INTERVAL, REVISION_TIME_TOLERANCE,
 };
 
@@ -30,6 +32,10 @@ const MANY_REVISIONS: i64 = 100_000;
 pub(super) async fn run(service: Arc<Service>) {
     let retention = service.cluster.wishes.auto_compaction;
     let warnings = LogLimit::new(MAINTENANCE_WARNING_INTERVAL);
+    if retention == AutoCompaction::Off && service.cluster.wishes.early_compaction {
+        tracing::info!("history stays until its room is needed");
+        return keep_room_on_disk(&service).await;
+    }
     tracing::info!("{retention}");
     let (interval, mut policy) = match retention {
         AutoCompaction::Off => return,
@@ -63,6 +69,46 @@ pub(super) async fn run(service: Arc<Service>) {
     }
 }
 
+/// Compacts the older half of the history whenever this member's disk is short of room, which comes
+/// before the quota on a small disk. Recent history stays, because another program may have filled
+/// the disk.
+async fn keep_room_on_disk(service: &Arc<Service>) {
+    let mut policy = Policy::Period {
+        period: HISTORY_KEPT_ON_TIGHT_DISK,
+        seen: VecDeque::new(),
+    };
+    loop {
+        tokio::time::sleep(DISK_ROOM_POLL_INTERVAL).await;
+        let Some(old) = due_revision(service, &mut policy) else {
+            continue;
+        };
+        let here = Arc::clone(service);
+        // The disk may hang.
+        let half = tokio::task::spawn_blocking(move || half_for_room(&here)).await;
+        if let Ok(Some(half)) = half
+            && compact(&Guarded::for_node(service), half.min(old)).await
+        {
+            tracing::info!("compacted old history, because the disk is short of room");
+        }
+    }
+}
+
+/// Returns the revision in the middle of the history, if history may give way and the disk needs that.
+fn half_for_room(service: &Service) -> Option<i64> {
+    let view = service.node.view();
+    let backend = service.node.backend();
+    let stats = backend.stats();
+    let reusable = stats.file_bytes.saturating_sub(stats.used_bytes);
+    let is_tight = backend.free_bytes().saturating_add(reusable) < DISK_ROOM_BYTES;
+    if !is_tight || !service.node.members().history_gives_way() || view.compaction_pending() {
+        return None;
+    }
+    let history = view.bytes_in_use() - view.live_bytes();
+    // An error of the store is reported elsewhere.
+    view.oldest_within(view.compacted().max(1) + 1, history / 2)
+        .ok()
+}
+
 /// Returns the revision to compact at, if a compaction is due and there is history to remove.
 fn due_revision(service: &Service, policy: &mut Policy) -> Option<i64> {
     let view = service.node.view();
@@ -90,7 +136,7 @@ async fn may_compact(service: &Arc<Service>, warnings: &LogLimit) -> bool {
     };
     let mut others = answers
         .iter()
-        .filter_map(|(id, answer)| Some((id, answer.as_ref()?.wishes?.auto_compaction)));
+        .filter_map(|(id, answer)| Some((id, answer.as_ref()?.wishes.as_ref()?.auto_compaction)));
     let Some((id, other)) = others.find(|(_, other)| !retention.covers(*other)) else {
         return true;
     };

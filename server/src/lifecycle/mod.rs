@@ -40,3 +40,4 @@ pub mod storage;
 mod supervision;
 pub mod systemd;
 mod takeover;
+mod v2_prefix;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use varve_engine::mvcc::View;
 use varve_raft::wall_clock;
 
+use crate::config::AutoCompaction;
 use crate::service::Service;
 use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::metrics::get;
@@ -28,11 +29,7 @@ pub(super) async fn report(service: Arc<Service>) {
         let view = service.node.applied_view();
         let now = Instant::now();
         let limit = members.quota().map_or(0, |quota| quota.bytes);
-        let in_use = if members.history_gives_way() {
-            view.live_bytes()
-        } else {
-            view.bytes_in_use()
-        };
+        let in_use = members.counted_bytes(&view);
         growth.note(now, in_use);
         let left = growth.time_left(limit);
         let seconds = left.map_or(u64::MAX, |left| left.as_secs());
@@ -47,7 +44,7 @@ pub(super) async fn report(service: Arc<Service>) {
         if std::mem::replace(&mut compactions, newest) < newest {
             let last = last_compaction.replace(now);
             if last.is_none_or(|last| now - last > EARLY_COMPACTION_QUIET_PERIOD) {
-                announce_early_compaction(&view, limit);
+                announce_early_compaction(&view, limit, service.cluster.wishes.auto_compaction);
             }
         }
         drop(view);
@@ -55,18 +52,23 @@ pub(super) async fn report(service: Arc<Service>) {
     }
 }
 
-fn announce_early_compaction(view: &View, limit: u64) {
+/// Logs how much history is left. That is a warning only if a `retention` asks for more.
+fn announce_early_compaction(view: &View, limit: u64, retention: AutoCompaction) {
     // Revision 1 is the empty store. An error of the store is reported elsewhere.
     let oldest = view.compacted().max(2);
     let time = match view.time_of(oldest).ok().flatten() {
         Some(time) => span(wall_clock().saturating_sub(time).max(0).unsigned_abs()),
         None => "an unknown time".to_owned(),
     };
-    tracing::warn!(
+    let line = format!(
         "compacting the oldest history early, to stay within the quota of {limit} bytes; history \
          still covers {time}, from revision {oldest} on: to keep more, raise \
          --quota-backend-bytes on all members"
     );
+    match retention {
+        AutoCompaction::Off => tracing::info!("{line}"),
+        _ => tracing::warn!("{line}"),
+    }
 }
 
 fn span(seconds: u64) -> String {

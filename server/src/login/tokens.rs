@@ -6,7 +6,7 @@
 //!
 //! | cluster version | the revision of a simple token | its HMAC covers |
 //! |---|---|---|
-//! | from 5 on | that of the login, plus [`Caller::BY_TOKEN`] | the rest and the cluster id, as a restored cluster has the same key |
+//! | from 5 on | that of the login, plus [`Caller::BY_TOKEN`] | the rest and the cluster id |
 //! | before | that of the user's password | the rest |
 //!
 //! A token that is too old by this member's clock is valid if the members' [`Uses`] say so. Those
@@ -40,6 +40,8 @@ pub(crate) struct TokenScope<'a> {
     /// Whether the token is checked against up-to-date users and roles. They are up to date if they include
     /// every change acknowledged before the token arrived.
     pub(crate) is_confirmed: bool,
+    /// Whether the key that signs tokens is weak, and the leader is about to replace it.
+    pub(crate) awaits_key: bool,
 }
 
 /// The content of a simple token.
@@ -149,11 +151,11 @@ impl Tokens {
     ) -> Result<(String, u64, bool), TokenRefusal> {
         let opened = SimpleToken::open(scope.auth.secret(), scope.cluster_id, token);
         let (content, mac) = opened.ok_or(TokenRefusal::Invalid(ApiError::InvalidAuthToken))?;
-        // Reject a token for a user without a password if the signing key is weak. Such a token is
-        // forged: that user cannot log in, and an imported signing key is not secret if no user has
-        // a password.
+        // Others may know a weak key. A token with it is forged if logins wait for the next key, or if
+        // its user has no password, and so cannot log in.
         let user = scope.auth.user(&content.name);
-        if user.is_some_and(|user| user.password.is_empty()) && scope.auth.has_weak_key() {
+        let has_no_password = user.is_some_and(|user| user.password.is_empty());
+        if scope.awaits_key || has_no_password && scope.auth.has_weak_key() {
             return Err(TokenRefusal::Invalid(ApiError::InvalidAuthToken));
         }
         let age = (self.clock)().saturating_sub(content.issued);
@@ -304,6 +306,7 @@ mod tests {
             cluster_id: 1,
             version: ClusterVersion::NEWEST,
             is_confirmed: false,
+            awaits_key: false,
         }
     }
 
@@ -339,6 +342,18 @@ mod tests {
         let forger = Tokens::new(&kinds()[0]).unwrap();
         let (_, token) = forger.issue(scope(&auth), &joe).unwrap();
         assert!(forger.open(scope(&auth), &token).is_err());
+    }
+
+    #[test]
+    fn a_key_that_awaits_its_replacement_signs_no_valid_token() {
+        let (auth, joe) = users();
+        let tokens = Tokens::new(&kinds()[0]).unwrap();
+        let (_, token) = tokens.issue(scope(&auth), &joe).unwrap();
+        let restored = TokenScope {
+            awaits_key: true,
+            ..scope(&auth)
+        };
+        assert!(tokens.open(restored, &token).is_err());
     }
 
     #[test]

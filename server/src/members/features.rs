@@ -11,19 +11,21 @@ use crate::config::{AutoCompaction, Config};
 /// that support no higher version send and recognize only this line.
 const SECOND_VERSION: &str = "early-compaction";
 
-/// The quota and compaction settings that a member's flags ask for. They affect the whole cluster,
-/// because the leader compacts history for all members.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// The settings that a member's flags ask for, and that hold for the whole cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Wishes {
     /// The quota in bytes that the member's flags ask for. 0 is no limit.
     pub(crate) quota_bytes: u64,
     pub(crate) early_compaction: bool,
     pub(crate) auto_compaction: AutoCompaction,
+    /// The key prefix of `/v2`, if the flags name one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) v2_prefix: Option<String>,
 }
 
 /// The features and settings that a member reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Features {
     follows: u8,
     /// The cluster-wide settings that the member's flags ask for. `None` from earlier releases, which do not
@@ -60,14 +62,15 @@ impl Wishes {
             quota_bytes: config.quota_bytes,
             early_compaction: config.early_compaction,
             auto_compaction: config.auto_compaction,
+            v2_prefix: config.v2_prefix.clone(),
         }
     }
 
     /// Returns the features report of a member with these settings.
-    pub(crate) fn answer(self) -> String {
+    pub(crate) fn answer(&self) -> String {
         let features = Features {
             follows: ClusterVersion::NEWEST.0,
-            wishes: Some(self),
+            wishes: Some(self.clone()),
         };
         let json = serde_json::to_string(&features).unwrap_or_default();
         format!("{SECOND_VERSION}\n{json}\n")
@@ -102,12 +105,13 @@ mod tests {
             quota_bytes: 7,
             early_compaction: true,
             auto_compaction: AutoCompaction::Revisions(9),
+            v2_prefix: None,
         };
-        let golden = "early-compaction\n{\"follows\":7,\"wishes\":{\"quotaBytes\":7,\
+        let golden = "early-compaction\n{\"follows\":8,\"wishes\":{\"quotaBytes\":7,\
             \"earlyCompaction\":true,\"autoCompaction\":{\"Revisions\":9}}}\n";
         assert_eq!(wishes.answer(), golden);
         for (body, follows, wishes) in [
-            (golden, 7, Some(wishes)),
+            (golden, 8, Some(wishes)),
             ("{\"follows\":5,\"more\":1}", 5, None),
             ("early-compaction", 2, None),
             ("404 page not found\n", 1, None),

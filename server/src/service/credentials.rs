@@ -172,7 +172,7 @@ impl Service {
         // this login at once, and etcd's clients would then abandon their watches.
         let _ = timeout(
             TOKEN_KEY_TIMEOUT,
-            self.node.until(|| !self.is_new_key_due()),
+            self.node.until(|| !self.is_new_key_due(&self.node.auth())),
         )
         .await;
         let auth = self.node.auth();
@@ -194,7 +194,7 @@ impl Service {
     /// Below version 5, a lagging member would accept a write with a revoked token. Fails after the
     /// request timeout.
     pub(super) async fn await_first_agreement(&self) -> Result<(), ApiError> {
-        // A cluster sets its version first and its quota afterwards.
+        // A cluster sets its quota last, after its version and the prefix of `/v2`.
         let agreed = self.node.until(|| self.node.members().quota().is_some());
         tokio::select! {
             agreed = timeout(self.cluster.request_timeout, agreed) => agreed.or(Err(ApiError::Timeout)),
@@ -202,14 +202,14 @@ impl Service {
         }
     }
 
-    /// Returns whether the leader is about to replace a weak token signing key, as after an import.
-    fn is_new_key_due(&self) -> bool {
-        self.node.auth().has_weak_key()
-            && self
-                .node
-                .members()
-                .cluster_version()
-                .has(Rule::RevocableTokens)
+    /// Returns whether the leader is about to replace a weak token signing key, as after a restore.
+    fn is_new_key_due(&self, auth: &Auth) -> bool {
+        if !auth.has_weak_key() {
+            return false;
+        }
+        let members = self.node.members();
+        let will_agree = members.quota().is_none() && !self.lifecycle.cannot_agree.initialized();
+        will_agree || members.cluster_version().has(Rule::RevocableTokens)
     }
 
     /// Returns the user if this member has verified the password before, and knows of no password
@@ -262,6 +262,7 @@ impl Service {
             cluster_id: self.identity.cluster_id,
             version: self.node.members().cluster_version(),
             is_confirmed,
+            awaits_key: self.is_new_key_due(auth),
         }
     }
 }

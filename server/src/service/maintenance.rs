@@ -60,19 +60,26 @@ impl Service {
     }
 
     /// Returns the store's figures as etcd's tools get them. These tools compare the size with the
-    /// quota, which counts plain bytes. So both sizes are at least the used part of the quota, and
-    /// their difference is never more than a defragmentation frees.
+    /// quota, to tell when writes will stop. So both sizes are at least the used part of the quota,
+    /// which counts plain bytes. History that gives way stops no write, so it counts only up to half
+    /// of the room that live data leaves. The difference of the sizes is never more than a
+    /// defragmentation frees.
     pub(crate) fn reported_sizes(&self) -> Stats {
         let stats = self.node.backend().stats();
-        let in_use = self.node.view().bytes_in_use();
-        let least = match self.node.members().quota().map_or(0, |it| it.bytes) {
-            0 => 0,
-            quota if self.node.is_quota_used_up() => in_use.max(quota),
-            _ => in_use,
+        let view = self.node.view();
+        let members = self.node.members();
+        let quota = members.quota().map_or(0, |it| it.bytes);
+        let (least, most) = match quota {
+            0 => (0, u64::MAX),
+            _ if self.node.is_quota_used_up() => (view.bytes_in_use().max(quota), u64::MAX),
+            _ if members.history_gives_way() => {
+                (view.bytes_in_use(), view.live_bytes().midpoint(quota))
+            }
+            _ => (view.bytes_in_use(), u64::MAX),
         };
         Stats {
-            file_bytes: stats.file_bytes.max(least),
-            used_bytes: stats.used_bytes.max(least),
+            file_bytes: stats.file_bytes.max(least).min(most),
+            used_bytes: stats.used_bytes.max(least).min(most),
             ..stats
         }
     }

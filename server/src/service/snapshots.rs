@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use varve_engine::backend::Applied;
 use varve_engine::mvcc::{SnapshotInfo, SnapshotSource};
 use varve_protocol::{ErrorCode, SnapshotBase, WireError};
+use varve_raft::without_token_key;
 use varve_types::{ApiError, Need, ResponseHeader};
 
 use super::Guarded;
@@ -49,8 +50,8 @@ impl Guarded {
     ) -> Result<(), WireError> {
         let view = self.node.view();
         let header = self.header(view.revision(), self.term());
-        let mut source = match base {
-            None => SnapshotSource::new(view),
+        let source = match base {
+            None => SnapshotSource::new(Arc::clone(&view)),
             Some(base) => {
                 let older = SnapshotInfo {
                     applied: Applied {
@@ -62,9 +63,11 @@ impl Guarded {
                     ..SnapshotInfo::default()
                 };
                 let source = SnapshotSource::since(Arc::clone(&view), &older);
-                source.map_err(move |error| self.wire_error(&error, &view))?
+                source.map_err(|error| self.wire_error(&error, &view))?
             }
         };
+        let mut source = without_token_key(source, &view).map_err(internal)?;
+        drop(view);
         let before = self.node.backend().stats();
         let next = |sent: u64| {
             let bytes = source.next_chunk(CHUNK_BYTES).map_err(internal)?;

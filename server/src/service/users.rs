@@ -48,6 +48,20 @@ impl Guarded {
         self.write_auth(change).await
     }
 
+    /// Enables authentication, and lets anonymous requests to `/v2` run as the user `guest`.
+    pub(crate) async fn enable_auth_with_guests(&self) -> Answer<Empty> {
+        self.await_first_agreement().await?;
+        let key = new_token_key()?;
+        let enable = Command::Auth(AuthChange::Enable {
+            secret: key.clone(),
+        });
+        let version = self.node.members().cluster_version();
+        let allow = (opcode::ALLOW_GUESTS, &key[..]);
+        let allow = version.has(Rule::ExplicitGuests).then_some(allow);
+        let written = self.write_before(&enable, allow).await?;
+        Ok((written.header, Empty))
+    }
+
     /// Changes users or roles. A password is given by its hash.
     pub(crate) async fn write_auth(&self, change: AuthChange) -> Answer<Empty> {
         if let AuthChange::AddUser { name, .. } | AuthChange::AddRole { name } = &change

@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use varve_client::Client;
 use varve_engine::random;
-use varve_types::{Compare, CompareTarget, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use varve_types::{
+    ClusterVersion, Compare, CompareTarget, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
 
 use super::restore::{lose, restore};
 use super::versions::{ABSENT, SECOND_RELEASE, stand_in};
@@ -177,7 +179,7 @@ async fn a_restored_cluster_expands_deltas_from_the_restored_values() {
     }
     (0..3).for_each(|index| cluster.spawn(index));
     cluster.wait_healthy();
-    wait_for_version(&cluster.members, 7);
+    wait_for_version(&cluster.members, ClusterVersion::NEWEST.0);
     put_objects(&cluster.members[1].client(), 1).await;
     cluster.assert_same_state().await;
     assert!(cluster.members[1].metric(SAVED_IN_LOG) > 0.5 * PUT_BYTES);

@@ -33,6 +33,8 @@ mod rollout;
 mod scrub;
 mod snapshot;
 mod tls;
+mod token_key;
 mod transfer;
 mod v2;
+mod v2_prefix;
 mod versions;

@@ -60,7 +60,7 @@ async fn members_compact_the_same_history_through_restarts_and_elections() {
     cluster.assert_same_state().await;
     let used = |index: usize| cluster.members[index].metric("varve_quota_used_bytes");
     assert_eq!([used(1), used(2)], [used(0); 2]);
-    assert!((0.45..0.55).contains(&(used(0) / f64::from(QUOTA))));
+    assert!((0.8..0.9).contains(&(used(0) / f64::from(QUOTA))));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,13 +10,14 @@ use ring::hmac;
 use varve_protocol::peer::{Channel, PeerHello, encode_hello};
 use varve_types::{ApiError, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
-use crate::common::http::{Answer, begin_as};
+use crate::common::http::{Answer, begin_as, send};
 use crate::common::{
     Cluster, Member, free_port, has_version, run_varvectl, varvectl, wait_for_version,
 };
 
 const FIRST_RELEASE: &str = "HTTP/1.0 404 Not Found\r\n\r\n404 page not found\n";
 pub(super) const SECOND_RELEASE: &str = "HTTP/1.0 200 OK\r\n\r\nearly-compaction";
+pub(super) const SEVENTH_VERSION: &str = "HTTP/1.0 200 OK\r\n\r\n{\"follows\":7}";
 /// The mock's answer for a member that has never run.
 pub(super) const ABSENT: &str = "";
 
@@ -57,7 +58,7 @@ async fn welcomes_the_third(cluster: &Cluster) -> bool {
     stream.write_all(&bytes).unwrap();
     let length = stream.read(&mut answer).unwrap();
     let answer = String::from_utf8_lossy(&answer[..length]);
-    let is_welcome = answer.contains(concat!(env!("CARGO_PKG_VERSION"), "+cluster.7"));
+    let is_welcome = answer.contains(concat!(env!("CARGO_PKG_VERSION"), "+cluster.8"));
     assert!(is_welcome || answer.contains("cannot follow"), "{answer}");
     is_welcome
 }
@@ -104,7 +105,7 @@ async fn the_cluster_version_rises_as_far_as_members_and_operator_allow() {
         let (out, error, _) = run_varvectl(&[&start, words].concat());
         out + &error
     };
-    let shown = |state| format!("cluster version {state}\n{endpoint} follows up to version 7\n");
+    let shown = |state| format!("cluster version {state}\n{endpoint} follows up to version 8\n");
 
     // The transaction is rejected, because the earlier release would refuse it when applying it.
     assert_eq!(
@@ -136,12 +137,12 @@ async fn the_cluster_version_rises_as_far_as_members_and_operator_allow() {
         "{errors:?}"
     );
     assert!(ctl(&["release"]).contains(", not held\n"));
-    wait_for_version(&cluster.members[..2], 7);
+    wait_for_version(&cluster.members[..2], 8);
     assert_eq!(put_beyond_old_limits(&cluster.members[0]).await, [""; 0]);
     becomes(SECOND_RELEASE);
     assert!(!welcomes_the_third(&cluster).await, "however late it comes");
-    assert!(ctl(&["hold", "2"]).contains("has risen to 7 already"));
-    assert_eq!(ctl(&[]), shown("7, not held"));
+    assert!(ctl(&["hold", "2"]).contains("has risen to 8 already"));
+    assert_eq!(ctl(&[]), shown("8, not held"));
 }
 
 #[tokio::test]
@@ -156,7 +157,7 @@ async fn the_first_request_of_a_new_cluster_may_exceed_the_size_limits_of_older_
     assert_eq!(put_beyond_old_limits(&cluster.members[0]).await, [""; 0]);
 }
 
-fn enable_auth(member: &Member) {
+pub(super) fn enable_auth(member: &Member) {
     for (path, body) in [
         ("/v3/auth/user/add", r#"{"name":"root","password":"pw"}"#),
         ("/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#),
@@ -222,7 +223,7 @@ fn a_new_cluster_has_the_newest_version_once_authentication_is_enabled() {
     cluster.spawn(1);
     cluster.wait_healthy();
     enable_auth(&cluster.members[0]);
-    assert!(has_version(&cluster.members[0], 7));
+    assert!(has_version(&cluster.members[0], 8));
 }
 
 #[test]
@@ -246,12 +247,15 @@ fn a_restored_cluster_has_the_newest_version_once_it_issues_a_token() {
     }
     cluster.wait_healthy();
     log_in(&cluster.members[0]);
-    assert!(has_version(&cluster.members[0], 7));
+    assert!(has_version(&cluster.members[0], 8));
 }
 
 #[test]
-fn authentication_works_although_the_members_never_agree_on_a_version() {
+fn authentication_and_v2_work_although_the_members_never_agree_on_a_version() {
     let cluster = start_behind_filters();
+    let port = cluster.members[0].client_port;
+    assert_eq!(send(port, "PUT", "/v2/keys/a", "value=1").status, 201);
+    assert_eq!(send(port, "GET", "/v2/keys/a", "").status, 200);
     enable_auth(&cluster.members[0]);
     log_in(&cluster.members[0]);
     assert!(has_version(&cluster.members[0], 1));

@@ -293,6 +293,18 @@ impl Cluster {
         cluster
     }
 
+    /// Starts another cluster of one for the same test, restored from a snapshot file.
+    pub fn restore_another(&self, file: &str) -> Self {
+        let mut cluster = self.prepare_another(1, &[]);
+        let mut restore = varvectl();
+        restore.args(["snapshot", "restore", file]);
+        let done = restore.args(cluster.identity(0)).output().unwrap();
+        assert!(done.status.success(), "{done:?}");
+        cluster.spawn(0);
+        cluster.wait_healthy();
+        cluster
+    }
+
     /// Starts `founders` of `count` members. The others can join later.
     pub fn found(founders: usize, count: usize, flags: &[&str]) -> Self {
         let mut cluster = Self::of(founders, count, flags, Some(Turn::take()));

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::thread;
 
-use crate::common::http::{Answer, begin_with};
+use crate::common::http::{Answer, begin_with, send};
 use crate::common::{Cluster, Member, wait_until};
 use crate::http::browser::{Browser, REBOUND};
 use crate::http::v3::{enable_users, post, post_as};
@@ -124,11 +124,12 @@ fn a_web_page_cannot_read_data_through_dns_rebinding() {
     assert_eq!(ask_host(member, "N2.example.com.", read).0, 200);
 
     // With authentication, a rebinding page fails for lack of a password. Guest access needs no
-    // password, so the host check applies again once there is a guest user.
+    // password, so the host check applies again once `/v2` admits guests.
     let root = enable_users(member);
     assert_eq!(ask_host(member, "attacker.example.com", read).0, 400);
-    let guest = r#"{"name":"guest","options":{"noPassword":true}}"#;
-    assert_eq!(post_as(member, &root, "auth/user/add", guest).0, 200);
+    assert_eq!(post_as(member, &root, "auth/disable", "{}").0, 200);
+    let enabled = send(member.client_port, "PUT", "/v2/auth/enable", "");
+    assert_eq!(enabled.status, 200);
     assert_eq!(ask_host(member, "attacker.example.com", read).0, 421);
 }
 

@@ -229,6 +229,7 @@ async fn etcds_http_and_fsync_flags_take_effect() {
             "--listen-client-http-urls",
             &url,
             "--enable-grpc-gateway=false",
+            "--enable-v2",
             "--host-whitelist=localhost",
             "--unsafe-no-fsync",
             "--grpc-keepalive-interval=2h",

@@ -151,7 +151,8 @@ async fn fill(client: &Client, count: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reply_that_exceeds_memory_is_refused_before_anything_is_read_or_deleted() {
     // Replies may take 4 MiB.
-    let node = Cluster::start(1, &["--client-memory-mib", "16"]);
+    let flags = ["--client-memory-mib=16", "--experimental-enable-v2v3=/"];
+    let node = Cluster::start(1, &flags);
     let client = patient(&node);
     let port = node.members[0].client_port;
     fill(&client, 6).await;

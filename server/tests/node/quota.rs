@@ -52,6 +52,36 @@ fn put_mebibyte(member: &Member, seed: u64) -> Result<(), String> {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_keys_that_filled_most_of_the_quota_stay_readable() {
+    let cluster = Cluster::start(1, &["--quota-backend-bytes=1000000"]);
+    let client = cluster.client();
+    wait_for_quota(&cluster.members[0], 1_000_000);
+    let revision = put(&client, "key", &"v".repeat(850_000)).await.unwrap();
+    varvectl(&cluster.members[0], &["del", "key"]);
+    for beat in ["1", "2", "3"] {
+        put(&client, "heartbeat", beat).await.unwrap();
+    }
+    let at = format!("--rev={revision}");
+    let old = varvectl(&cluster.members[0], &["get", "key", "--keys-only", &at]);
+    assert_eq!(old.trim(), "key");
+}
+
+#[test]
+fn a_named_retention_stops_writes_rather_than_losing_history() {
+    let cluster = Cluster::start(
+        1,
+        &[
+            "--quota-backend-bytes=4194304",
+            "--auto-compaction-retention=24h",
+        ],
+    );
+    let member = &cluster.members[0];
+    wait_for_quota(member, 4 << 20);
+    assert_eq!(fill(member), 3);
+    varvectl(member, &["get", "key", "--keys-only", "--rev=2"]);
+}
+
 /// Fills the quota with versions of one key. Returns the number of puts.
 fn fill(member: &Member) -> u64 {
     let refused = (0..100).map(|seed| put_mebibyte(member, seed));
@@ -82,7 +112,10 @@ async fn the_quota_triggers_early_compaction_and_a_slow_watch_delays_it_only_up_
     for _ in 0..50 {
         put(&client, "key", &value).await.unwrap();
     }
-    assert!(member.metric("varve_quota_used_bytes") < f64::from(9 << 20));
+    let share = |name| member.metric(name) / f64::from(16 << 20);
+    assert!((0.75..=0.9).contains(&share("varve_quota_used_bytes")));
+    // etcd's alerts compare this size with the quota.
+    assert!(share("etcd_mvcc_db_total_size_in_bytes") < 0.55);
     let mut events = 0;
     while events < 50 {
         let update = watch.next().await.unwrap().unwrap();

@@ -12,6 +12,9 @@ use crate::common::{Cluster, all, get, put, wait_until};
 /// relative: `+2` is two more than the index at the beginning of the file's section.
 const REQUESTS: &str = include_str!("v2_requests.txt");
 
+/// The flag with which `/v2` and the other APIs have the same keys.
+const SHARED: &str = "--experimental-enable-v2v3=/";
+
 fn keys(cluster: &Cluster, method: &str, path: &str, form: &str) -> Answer {
     let path = format!("/v2/keys{path}");
     send(cluster.members[0].client_port, method, &path, form)
@@ -90,8 +93,8 @@ fn v2_requests_are_answered_as_by_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_v2_and_v3_apis_share_one_store() {
-    let cluster = Cluster::start(1, &[]);
+async fn without_a_prefix_the_v2_and_v3_apis_share_their_keys() {
+    let cluster = Cluster::start(1, &[SHARED]);
     let client = cluster.client();
     assert_eq!(keys(&cluster, "PUT", "/hello", "value=world").status, 201);
     assert_eq!(get(&client, "/hello").await.unwrap(), "world");
@@ -272,7 +275,7 @@ fn count_up(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_v2_wait_for_compacted_history_is_refused() {
-    let cluster = Cluster::start(1, &[]);
+    let cluster = Cluster::start(1, &[SHARED]);
     let client = cluster.client();
     put(&client, "/key", "1").await.unwrap();
     let revision = put(&client, "/key", "2").await.unwrap();
@@ -299,7 +302,7 @@ async fn a_v2_wait_for_compacted_history_is_refused() {
 /// A lease that a client of the v3 API has attached belongs to that client.
 #[tokio::test(flavor = "multi_thread")]
 async fn replacing_a_v2_key_does_not_revoke_a_lease_that_a_v3_client_attached() {
-    let cluster = Cluster::start(1, &[]);
+    let cluster = Cluster::start(1, &[SHARED]);
     let client = cluster.client();
     let lease = client.lease_grant(600, 0).await.unwrap().body.id;
     let with = PutRequest {

@@ -1,20 +1,21 @@
 //! Grants and revokes leases.
 
-use std::ops::ControlFlow;
-
-use varve_types::{Action, ApiError, KeyRange, LeaseGrantRequest, LeaseGrantResponse};
+use varve_types::{Action, ApiError, KeyRange, LeaseGrantRequest, LeaseGrantResponse, Rule};
 
 use super::{
     ENDED, LeaseChange, belongs_to_key, check_new, key_from, lease_hash, lease_key, leased_key,
     scan_keys, stored_ttl,
 };
+use crate::backend::{break_if, successor};
+use crate::mvcc::entries::range_sums;
 use crate::mvcc::error::Result;
 use crate::mvcc::reply::ReplyBudget;
 use crate::mvcc::usage::{lease_bytes, leased_bytes};
 use crate::mvcc::write::BatchWriter;
-use crate::mvcc::{LEASED, LEASES};
+use crate::mvcc::{LATEST, LEASED, LEASES};
 
-/// Maximum number of keys that one lease command deletes. All members must agree, so this is not a setting.
+/// The number of deleted keys after which a command begins no further lease. Below cluster version 8, the
+/// command also stops within a lease. All members must agree, so this is not a setting.
 const MAX_KEYS_PER_COMMAND: usize = 10_000;
 
 impl BatchWriter<'_> {
@@ -101,29 +102,55 @@ impl BatchWriter<'_> {
         Ok(more)
     }
 
-    /// Deletes up to `most` keys of a lease, and the lease itself if no key is left. Returns
-    /// whether there are more keys.
+    /// Deletes the keys of a lease and subtracts them from `most`. Deletes the lease itself if no key
+    /// is left. Returns whether keys are left for a further command.
     fn end_lease(&mut self, id: i64, most: &mut usize) -> Result<bool> {
         if belongs_to_key(&*self.batch, id)? {
             return self.end_with_key(id, most);
         }
-        let mut keys = Vec::new();
-        let mut more = false;
-        scan_keys(&*self.batch, id, b"", &mut |key| {
-            more = keys.len() == *most;
-            if more {
-                return ControlFlow::Break(());
+        let deletes_all = self.version.has(Rule::AtomicLeaseEnd) && *most > 0;
+        let mut from = Vec::new();
+        let more = loop {
+            let count = if deletes_all {
+                MAX_KEYS_PER_COMMAND
+            } else {
+                *most
+            };
+            let mut keys = Vec::new();
+            scan_keys(&*self.batch, id, &from, &mut |key| {
+                keys.push(key.to_vec());
+                break_if(keys.len() > count)
+            })?;
+            let next = keys.drain(count.min(keys.len())..).next();
+            *most = most.saturating_sub(keys.len());
+            self.expire_keys(&keys)?;
+            match next {
+                Some(next) if deletes_all => from = next,
+                next => break next.is_some(),
             }
-            keys.push(key.to_vec());
-            ControlFlow::Continue(())
-        })?;
-        *most -= keys.len();
-        let budget = &mut ReplyBudget::new(&self.state, false, 0);
-        for key in &keys {
-            self.delete_range(KeyRange::One(key), Action::Expire, false, budget)?;
-        }
+        };
         self.set_lease(id, more.then_some(ENDED))?;
         Ok(more)
+    }
+
+    /// Deletes `keys`, which are live and in order. Many adjacent keys are deleted as a range, which
+    /// leaves most of the work to the background, and fits on a full disk.
+    fn expire_keys(&mut self, keys: &[Vec<u8>]) -> Result<()> {
+        let budget = &mut ReplyBudget::new(&self.state, false, 0);
+        if let [first, .., last] = keys
+            && keys.len() == MAX_KEYS_PER_COMMAND
+        {
+            let end = successor(last);
+            let span = KeyRange::Between(first, &end);
+            if range_sums(&*self.batch, LATEST, span)?.entries == keys.len() as u64 {
+                self.delete_range(span, Action::Expire, false, budget)?;
+                return Ok(());
+            }
+        }
+        for key in keys {
+            self.delete_range(KeyRange::One(key), Action::Expire, false, budget)?;
+        }
+        Ok(())
     }
 
     /// Deletes the key that a lease belongs to, which revokes the lease. A directory is deleted

@@ -7,8 +7,9 @@
 //!
 //! Ids are big-endian. Invariants:
 //! - LEASED has an entry for each live key with a lease, and no others.
-//! - A lease with many keys is revoked in several commands, so that it does not delay other writes.
-//!   From the first of these commands on, the lease counts as revoked, and no key can be attached
+//! - All keys of a lease are deleted in one revision. Below cluster version 8, a lease with many
+//!   keys takes several commands.
+//! - A lease whose keys are left for a further command counts as revoked, and no key can be attached
 //!   to it.
 //! - A lease that a put created belongs to its key: no other key can be attached to it, and it is
 //!   revoked when the key is deleted. If the key ends with a slash, it is a directory, and the keys

@@ -133,6 +133,8 @@ pub struct SnapshotSource {
     done: bool,
     /// The progress of an incremental snapshot. `None` in a full snapshot.
     increment: Option<Increment>,
+    /// The name of a record of META, and the bytes that the snapshot has in its place.
+    replaced: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 impl SnapshotSource {
@@ -149,7 +151,16 @@ impl SnapshotSource {
             position,
             done: false,
             increment: None,
+            replaced: None,
         }
+    }
+
+    /// Sends `value` in place of the [record of another layer](View::meta) with this name, if the
+    /// view has such a record.
+    #[must_use]
+    pub fn replacing(self, name: &[u8], value: Vec<u8>) -> Self {
+        let replaced = Some((name.to_vec(), value));
+        Self { replaced, ..self }
     }
 
     /// Describes the snapshot.
@@ -215,6 +226,10 @@ impl SnapshotSource {
                 (_, Some(start)) => start,
             };
             let visit = &mut |key: &[u8], value: &[u8]| {
+                let value = match &self.replaced {
+                    Some((name, replacement)) if *tree == META && name == key => replacement,
+                    _ => value,
+                };
                 put_entry(chunk, tree.0, key, value);
                 if chunk.len() >= max_bytes {
                     last = Some((tree.0, key.to_vec()));

@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 
 use varve_types::{
-    ApiError, Command, LeaseExpireRequest, LeaseGrantRequest, LeaseRevokeRequest, MAX_KEY_BYTES,
-    PutRequest,
+    ApiError, ClusterVersion, Command, LeaseExpireRequest, LeaseGrantRequest, LeaseRevokeRequest,
+    MAX_KEY_BYTES, PutRequest,
 };
 
 use super::super::CommandResponse;
@@ -73,10 +73,55 @@ fn lease_errors_match_those_of_etcd() {
     grant(&mut bench, 6, 9_000_000_000).unwrap();
 }
 
-/// Deleting all keys of a large lease in one command could delay all other writes.
+/// Gives a lease 25,000 keys, of which only the second 10,000 are adjacent.
+fn attach_many(bench: &mut Bench, lease: i64) {
+    for number in 0..25_000 {
+        attach(bench, &format!("{number:05}"), lease);
+    }
+    bench.put("00007+", "other");
+}
+
 #[test]
-fn a_lease_with_very_many_keys_is_revoked_in_several_commands() {
+fn all_keys_of_a_large_lease_go_in_one_revision() {
     let mut bench = Bench::new();
+    grant(&mut bench, 5, 60).unwrap();
+    attach_many(&mut bench, 5);
+    let before = bench.revision();
+    assert_eq!(revoke(&mut bench, 5), DONE);
+    assert_eq!(bench.revision(), before + 1);
+    assert_eq!(bench.dump(0), "00007+=other");
+    assert!(bench.view().has_pieces(), "adjacent keys are deferred");
+    // A lease with the same id does not inherit the deferred keys.
+    grant(&mut bench, 5, 60).unwrap();
+    assert_eq!(keys(&bench, 5), [""; 0]);
+    bench.check();
+    bench.compact_fully();
+    assert_eq!(bench.view().lease_ttl(5).unwrap(), Some(60));
+    bench.check();
+}
+
+#[test]
+fn a_lease_that_expires_behind_a_large_one_keeps_all_its_keys_until_the_next_command() {
+    let mut bench = Bench::new();
+    grant(&mut bench, 5, 60).unwrap();
+    grant(&mut bench, 6, 60).unwrap();
+    attach_many(&mut bench, 5);
+    attach(&mut bench, "y", 6);
+    attach(&mut bench, "z", 6);
+    let ids = vec![5, 6];
+    let expire = Command::LeaseExpire(LeaseExpireRequest { term: 1, ids });
+    let more = Ok(CommandResponse::LeaseEnd { more: true });
+    assert_eq!(bench.apply(&expire).result, more);
+    assert_eq!(bench.dump(0), "00007+=other y=v z=v");
+    assert_eq!(bench.apply(&expire).result, DONE);
+    assert_eq!(bench.dump(0), "00007+=other");
+    bench.check();
+}
+
+#[test]
+fn below_cluster_version_8_a_large_lease_is_revoked_in_several_commands() {
+    let mut bench = Bench::new();
+    bench.version = Some(ClusterVersion::SEVENTH);
     grant(&mut bench, 5, 60).unwrap();
     grant(&mut bench, 6, 60).unwrap();
     for number in 0..10_001 {

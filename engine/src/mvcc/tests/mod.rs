@@ -27,8 +27,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use varve_types::{
-    ApiError, Command, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Event, KeyRange,
-    KeyValue, PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+    ApiError, ClusterVersion, Command, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse,
+    Event, KeyRange, KeyValue, PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest,
+    TxnResponse,
 };
 
 use self::engines::Engine;
@@ -45,6 +46,8 @@ const ALL: KeyRange<'static> = KeyRange::From(b"\0");
 struct Bench {
     store: Store,
     index: u64,
+    /// The cluster version whose rules apply, unless they are the store's own.
+    version: Option<ClusterVersion>,
 }
 
 impl Bench {
@@ -55,7 +58,11 @@ impl Bench {
     fn on(backend: Arc<dyn Backend>) -> Self {
         let store = Store::open(backend).unwrap();
         let index = store.view().applied().index;
-        Self { store, index }
+        Self {
+            store,
+            index,
+            version: None,
+        }
     }
 
     fn next(&mut self) -> Applied {
@@ -69,6 +76,9 @@ impl Bench {
     fn apply(&mut self, command: &Command<'_>) -> Reply {
         let applied = self.next();
         let mut txn = self.store.begin(BatchOptions::default()).unwrap();
+        if let Some(version) = self.version {
+            txn.follow(version);
+        }
         let reply = txn.apply(command).unwrap();
         let published = txn.publish(applied).unwrap();
         assert_eq!(published.view.revision(), reply.revision);

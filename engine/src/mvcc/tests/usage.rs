@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use varve_types::{
-    ApiError, Command, Compare, CompareTarget, DeleteRangeRequest, LeaseGrantRequest,
-    LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
+    ApiError, ClusterVersion, Command, Compare, CompareTarget, DeleteRangeRequest,
+    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
 };
 
 use super::Bench;
@@ -99,6 +99,7 @@ fn within(bench: &mut Bench, quota: u64, command: &Command<'_>) -> i64 {
     let applied = bench.next();
     let before = bench.view().compacted();
     let mut txn = bench.store.begin(BatchOptions::default()).unwrap();
+    txn.follow(bench.version.unwrap_or(ClusterVersion::NEWEST));
     txn.apply(command).unwrap().result.unwrap();
     let gave_way = txn.give_way(quota).unwrap();
     let compacted = txn.publish(applied).unwrap().view.compacted();
@@ -107,11 +108,37 @@ fn within(bench: &mut Bench, quota: u64, command: &Command<'_>) -> i64 {
 }
 
 #[test]
-fn quota_compaction_keeps_half_the_free_quota_as_history_even_if_removal_lags() {
+fn history_stays_until_nine_tenths_of_the_quota_are_used() {
+    // The key takes 100 bytes, and so does each of its old versions.
+    let command = Command::Put(put(b"k", &[0; 59]));
+    let mut bench = Bench::new();
+    while within(&mut bench, 10_000, &command) < 0 {}
+    assert_eq!(bench.revision(), 91);
+    for _ in 0..100 {
+        within(&mut bench, 10_000, &command);
+        assert!((8300..=9000).contains(&bench.view().bytes_in_use()));
+    }
+}
+
+#[test]
+fn history_keeps_half_of_the_room_that_large_live_data_leaves() {
+    let mut bench = Bench::new();
+    bench.put("large", &"v".repeat(92_000));
+    for _ in 0..100 {
+        within(&mut bench, 100_000, &Command::Put(put(b"k", &[0; 59])));
+    }
+    let history = bench.view().bytes_in_use() - bench.view().live_bytes();
+    assert!((3600..4000).contains(&history), "{history}");
+}
+
+#[test]
+fn below_cluster_version_8_history_keeps_half_the_free_quota_even_if_removal_lags() {
     // The key takes 100 bytes, and so does each of its old versions.
     let command = Command::Put(put(b"k", &[0; 59]));
     let mut eager = Bench::new();
     let mut lazy = Bench::new();
+    eager.version = Some(ClusterVersion::SEVENTH);
+    lazy.version = eager.version;
     let mut compactions = Vec::new();
     for _ in 0..42 {
         let compacted = within(&mut eager, 6500, &command);

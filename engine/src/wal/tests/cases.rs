@@ -345,7 +345,7 @@ fn a_raised_format_version_survives_a_crash_and_carries_over_to_new_segments() {
     assert!(!wal.raise_format().unwrap());
     commit(&mut wal, &[&[7; SEGMENT_BYTES as usize]]);
     let header = segment::read_header(&*file(&disk, &segment(2))).unwrap();
-    assert_eq!(header.unwrap().version, 6);
+    assert_eq!(header.unwrap().version, 7);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use crc32c::crc32c;
 use prost::Message;
 use varve_engine::mvcc::BatchOptions;
-use varve_raft::wall_clock;
+use varve_raft::{v2_prefix, wall_clock};
 use varve_types::{Command, MAX_LEASE_TTL, MAX_LONG_KEY_BYTES, PutRequest, RequestOp, TxnRequest};
 
 use super::store::{APPLIED, Loader, accept};
@@ -59,7 +59,7 @@ pub(crate) fn count(snap_dir: &Path, wal_dir: &Path) -> Result<usize> {
 fn keys_of(store: &NodeStore) -> Vec<(u64, String, &V2Node)> {
     let mut nodes = Vec::new();
     if let Some(top) = store.get("/1") {
-        collect(top, "", &mut nodes);
+        collect(top, v2_prefix::DEFAULT, &mut nodes);
     }
     nodes
 }
@@ -142,7 +142,8 @@ impl Loader<'_> {
         if left_out > 0 {
             self.notes.push(format!(
                 "{left_out} of the v2 API are left out, because other keys have their names, or \
-                 because their names have more than {MAX_LONG_KEY_BYTES} bytes"
+                 because their names have more than {MAX_LONG_KEY_BYTES} bytes with the prefix {}",
+                v2_prefix::DEFAULT
             ));
         }
         if store.get("/2/users").is_some() {
@@ -197,7 +198,7 @@ mod tests {
         with_loader(|mut loader| {
             loader.nodes(&store).unwrap();
             let view = loader.store.view();
-            assert!(view.get(b"/short", |_| ()).unwrap().is_some());
+            assert!(view.get(b"_varve/v2/short", |_| ()).unwrap().is_some());
             assert!(loader.notes[0].starts_with("1 files"), "{:?}", loader.notes);
             assert!(loader.notes[1].starts_with("1 of the v2 API are left out"));
         });

@@ -214,9 +214,11 @@ fn the_v2_api_has_the_same_users() {
     assert_eq!(ask(joe, "GET", "/v2/keys/d/x", "").0, 200);
     assert_eq!(ask(joe, "GET", "/v2/keys/a", "").0, 401);
     assert_eq!(ask(joe, "GET", "/v2/keys/?recursive=true", "").0, 401);
-    // The same user has the same permissions in the v3 API.
-    assert_eq!(post_as(member, joe, "kv/range", r#"{"key":'/d/x'}"#).0, 200);
-    assert_eq!(post_as(member, joe, "kv/range", r#"{"key":'/a'}"#).0, 403);
+    // In the v3 API, the same user has the same permissions for the keys behind the prefix.
+    for (key, status) in [("_varve/v2/d/x", 200), ("_varve/v2/a", 403), ("/d/x", 403)] {
+        let range = format!(r#"{{"key":'{key}'}}"#);
+        assert_eq!(post_as(member, joe, "kv/range", &range).0, status, "{key}");
+    }
     // As in etcd, the role's key pattern covers the directory `/d/` with its slash, but not the key
     // `/d`.
     for (user, method, path, status) in [

@@ -3,6 +3,7 @@
 use varve_types::KeyRange;
 
 use super::labels::info;
+use crate::config::AutoCompaction;
 use crate::service::Service;
 use crate::telemetry::metrics::text::{Page, Powers, Samples};
 use crate::telemetry::metrics::{Kind, get};
@@ -17,6 +18,7 @@ pub(super) fn storage(page: &mut Page, service: &Service) {
     let reported = service.reported_sizes();
     let values = service.node.backend().value_stats();
     let size = reported.file_bytes;
+    let has_retention = service.cluster.wishes.auto_compaction != AutoCompaction::Off;
     let quota = if quota == 0 { -1.0 } else { quota as f64 };
     let left = match get(&service.metrics.quota_seconds_left) {
         u64::MAX => "+Inf".to_owned(),
@@ -24,7 +26,7 @@ pub(super) fn storage(page: &mut Page, service: &Service) {
     };
     metrics! { page:
         gauge "etcd_mvcc_db_total_size_in_bytes" = size,
-            "Size of the database file in bytes, or the quota usage if that is larger.";
+            "Size of the database in bytes, for comparison with the quota. See varve_store_file_bytes.";
         gauge "etcd_debugging_mvcc_db_total_size_in_bytes" = size,
             "Older name of etcd_mvcc_db_total_size_in_bytes.";
         gauge "etcd_mvcc_db_total_size_in_use_in_bytes" = reported.used_bytes,
@@ -48,8 +50,12 @@ pub(super) fn storage(page: &mut Page, service: &Service) {
             "Bytes that count toward the quota: keys, values and history. Equal on all members.";
         gauge "varve_quota_live_bytes" = service.node.view().live_bytes(),
             "Bytes that count toward the quota, excluding history.";
+        gauge "varve_quota_counted_bytes" = service.node.members().counted_bytes(&service.node.view()),
+            "Bytes that stop writes at the quota: without history if that is compacted early.";
         counter "varve_early_compactions_total" = service.node.metrics().early_compactions,
             "Compactions that ran early to keep history within the quota.";
+        gauge "varve_history_has_retention" = has_retention,
+            "1 if this member is set to keep a period or a number of revisions, 0 otherwise.";
         gauge "varve_quota_seconds_left" = left,
             "Seconds until the quota is used up, at the rate of the last 5 minutes.";
         gauge "etcd_mvcc_db_open_read_transactions" = stats.readers,

@@ -9,11 +9,13 @@ use varve_raft::ReadView;
 use varve_types::{ApiError, Check, KeyRange, Need};
 
 use super::node::{below, find};
+use super::prefix::{Prefix, Tree};
 use crate::service::Guarded;
 
 /// The access to a v2 key or directory that a request needs.
 #[derive(Clone, Copy)]
 pub(super) struct NodeAccess<'p> {
+    pub(super) prefix: &'p Prefix,
     /// The v2 path, without a trailing slash.
     pub(super) path: &'p [u8],
     /// Whether the path in the request had a trailing slash.
@@ -23,8 +25,9 @@ pub(super) struct NodeAccess<'p> {
 
 impl<'p> NodeAccess<'p> {
     /// Returns the access that is needed to read a v2 key or directory.
-    pub(super) fn to_read(path: &'p [u8]) -> Self {
+    pub(super) fn to_read(prefix: &'p Prefix, path: &'p [u8]) -> Self {
         Self {
+            prefix,
             path,
             names_directory: false,
             is_write: false,
@@ -34,9 +37,10 @@ impl<'p> NodeAccess<'p> {
     /// Calls `check` for each permission that the request needs. The reply to a write contains the
     /// previous value, so a write also needs read access.
     pub(super) fn needs(self, check: &mut Check<'_>) -> Result<(), ApiError> {
-        let (marker, end) = below(self.path);
+        let key = self.prefix.key(self.path);
+        let (marker, end) = below(&key);
         let may_be_file = !self.path.is_empty() && !self.names_directory;
-        let file = may_be_file.then_some(KeyRange::One(self.path));
+        let file = may_be_file.then_some(KeyRange::One(&key));
         for range in file.into_iter().chain([KeyRange::Between(&marker, &end)]) {
             check(Need::Read(range))?;
             if self.is_write {
@@ -64,8 +68,11 @@ impl<'p> NodeAccess<'p> {
             ..self
         };
         if self.names_directory && !to_file.is_allowed(client) {
-            let node =
-                find(&read.view, self.path).map_err(|it| client.wire_error(&it, &read.view))?;
+            let tree = Tree {
+                view: &read.view,
+                prefix: self.prefix,
+            };
+            let node = find(tree, self.path).map_err(|it| client.wire_error(&it, &read.view))?;
             if node.is_some_and(|node| !node.is_dir) {
                 return Err(ApiError::PermissionDenied.into());
             }

@@ -2,19 +2,20 @@
 //!
 //! | in `/v2` | in the other API |
 //! |---|---|
-//! | the pattern `/a*` | the keys that start with `/a` |
-//! | the pattern `/a` | the key `/a`, and those that start with `/a/` |
-//! | the role `guest` | the roles of the user `guest`, if it has no password |
+//! | the pattern `/a*` | the keys that start with `PREFIX/a` |
+//! | the pattern `/a` | the key `PREFIX/a`, and those that start with `PREFIX/a/` |
+//! | the role `guest` | the roles of the user `guest`, if `/v2` has enabled authentication |
 
 use std::collections::BTreeMap;
 
 use hyper::{Method, Request, StatusCode};
 use serde::{Deserialize, Serialize};
 use varve_protocol::{Empty, WireError};
-use varve_raft::{Auth, ROOT};
+use varve_raft::{Auth, GUEST, ROOT};
 use varve_types::{Access, ApiError, AuthChange, KeyRange, Permission};
 
 use super::node::below;
+use super::prefix::Prefix;
 use super::request::or_default;
 use super::response::{json_reply, message, refused};
 use crate::frontend::http::body::Incoming;
@@ -22,14 +23,19 @@ use crate::frontend::http::request;
 use crate::frontend::http::response::{JSON, Reply, not_found, ok, wrong_method};
 use crate::service::{Gate, Guarded, Service};
 
-/// The role of a client without credentials.
-const GUEST: &str = "guest";
 /// Largest body of a request.
 const MAX_BODY_BYTES: usize = 1 << 20;
 
 /// The HTTP status and message of a rejected request.
 type Refusal = (StatusCode, String);
 type AuthResult<T = Reply> = Result<T, Refusal>;
+
+/// The users and roles, and the prefix of the keys that the patterns of `/v2` name.
+#[derive(Clone, Copy)]
+struct Accounts<'a> {
+    auth: &'a Auth,
+    prefix: &'a Prefix,
+}
 
 /// Key patterns. A trailing `*` matches any suffix.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,8 +92,7 @@ struct WrittenUser<'a> {
 /// Returns the user for a request without credentials, if guests have access.
 pub(crate) fn guest(service: &Service) -> Option<&'static str> {
     let auth = service.node.enabled_auth()?;
-    let guest = auth.user(GUEST)?;
-    guest.password.is_empty().then_some(GUEST)
+    auth.allows_guests().then_some(GUEST)
 }
 
 /// Answers a request. `path` is the part after `/v2/auth/`.
@@ -118,19 +123,27 @@ pub(super) async fn answer(gate: &Gate, path: &str, request: Request<Incoming>) 
     if let Err(error) = service.confirm_rights().await {
         return refused(&error);
     }
+    let prefix = match Prefix::of(service).await {
+        Ok(prefix) => prefix,
+        Err(error) => return refused(&error),
+    };
     let auth = service.node.auth();
+    let known = Accounts {
+        auth: &auth,
+        prefix: &prefix,
+    };
     // Check again, because this member's users and roles may have been stale at the first check.
     if let Err(error) = service.check_now(&|check| needed.needs(check)) {
         return refused(&error);
     }
     let answered = match (&method, &parts[..]) {
-        (_, ["enable"]) => switch(service, &auth, &method).await,
-        (_, ["users"]) => Ok(json_reply(&BTreeMap::from([("users", users(&auth))]))),
-        (_, ["roles"]) => Ok(json_reply(&BTreeMap::from([("roles", roles(&auth))]))),
-        (&Method::GET, ["users", name]) => user(&auth, name).map(|user| json_reply(&user)),
-        (&Method::GET, ["roles", name]) => role(&auth, name).map(|role| json_reply(&role)),
+        (_, ["enable"]) => switch(service, known, &method).await,
+        (_, ["users"]) => Ok(json_reply(&BTreeMap::from([("users", users(known))]))),
+        (_, ["roles"]) => Ok(json_reply(&BTreeMap::from([("roles", roles(known))]))),
+        (&Method::GET, ["users", name]) => user(known, name).map(|user| json_reply(&user)),
+        (&Method::GET, ["roles", name]) => role(known, name).map(|role| json_reply(&role)),
         (&Method::PUT, ["users", name]) => put_user(service, &auth, name, &body).await,
-        (&Method::PUT, ["roles", name]) => put_role(service, &auth, name, &body).await,
+        (&Method::PUT, ["roles", name]) => put_role(service, known, name, &body).await,
         (_, [kind @ ("users" | "roles"), name]) => {
             let name = (*name).to_owned();
             let deletion = match *kind {
@@ -182,7 +195,8 @@ fn exists(kind: &str, name: &str) -> Refusal {
 }
 
 /// Reports whether authentication is enabled, or enables or disables it.
-async fn switch(service: &Guarded, auth: &Auth, method: &Method) -> AuthResult {
+async fn switch(service: &Guarded, known: Accounts<'_>, method: &Method) -> AuthResult {
+    let auth = known.auth;
     let refuse = |text: &str| Err((StatusCode::CONFLICT, format!("auth: {text}")));
     match (method, auth.is_enabled()) {
         (&Method::GET, enabled) => return Ok(json_reply(&BTreeMap::from([("enabled", enabled)]))),
@@ -193,13 +207,14 @@ async fn switch(service: &Guarded, auth: &Auth, method: &Method) -> AuthResult {
         (&Method::PUT, false) => {
             if auth.role(GUEST).is_none() && auth.user(GUEST).is_none() {
                 // As in etcd, guests may use all keys until an operator changes the role `guest`.
-                add_role(service, GUEST, &everything()).await?;
+                add_role(service, known.prefix, GUEST, &everything()).await?;
                 add_user(service, GUEST, String::new(), &[GUEST.to_owned()]).await?;
             }
             let user = ROOT.to_owned();
             let role = ROOT.to_owned();
             change(service, AuthChange::GrantRole { user, role }).await?;
-            change(service, AuthChange::Enable { secret: Vec::new() }).await?;
+            let enabled = service.enable_auth_with_guests().await;
+            enabled.map_err(|error| refusal(&error, ""))?;
         }
         (_, false) => return refuse("already disabled"),
         (_, true) => change(service, AuthChange::Disable).await?,
@@ -208,29 +223,33 @@ async fn switch(service: &Guarded, auth: &Auth, method: &Method) -> AuthResult {
 }
 
 /// Returns all users, or `None` if there are none.
-fn users(auth: &Auth) -> Option<Vec<Shown<'_>>> {
-    let users = auth.users().filter_map(|name| user(auth, name).ok());
+fn users(known: Accounts<'_>) -> Option<Vec<Shown<'_>>> {
+    let users = known.auth.users().filter_map(|name| user(known, name).ok());
     Some(users.collect::<Vec<_>>()).filter(|users| !users.is_empty())
 }
 
-fn roles(auth: &Auth) -> Vec<RoleText> {
-    let roles = auth.roles().filter(|name| *name != ROOT).chain([ROOT]);
-    let mut roles: Vec<_> = roles.filter_map(|name| role(auth, name).ok()).collect();
+fn roles(known: Accounts<'_>) -> Vec<RoleText> {
+    let roles = known
+        .auth
+        .roles()
+        .filter(|name| *name != ROOT)
+        .chain([ROOT]);
+    let mut roles: Vec<_> = roles.filter_map(|name| role(known, name).ok()).collect();
     roles.sort_by(|a, b| a.role.cmp(&b.role));
     roles
 }
 
-fn user<'a>(auth: &'a Auth, name: &'a str) -> Result<Shown<'a>, Refusal> {
-    let user = auth.user(name).ok_or_else(|| missing("User", name))?;
-    let roles = user.roles.iter().filter_map(|name| role(auth, name).ok());
+fn user<'a>(known: Accounts<'a>, name: &'a str) -> Result<Shown<'a>, Refusal> {
+    let user = known.auth.user(name).ok_or_else(|| missing("User", name))?;
+    let roles = user.roles.iter().filter_map(|name| role(known, name).ok());
     let roles = roles.collect();
     Ok(Shown { user: name, roles })
 }
 
-fn role(auth: &Auth, name: &str) -> Result<RoleText, Refusal> {
-    let kv = match auth.role(name) {
+fn role(known: Accounts<'_>, name: &str) -> Result<RoleText, Refusal> {
+    let kv = match known.auth.role(name) {
         _ if name == ROOT => everything(),
-        Some(role) => patterns(&accesses(role)),
+        Some(role) => patterns(&accesses(known.prefix, role)),
         None => return Err(missing("Role", name)),
     };
     Ok(RoleText {
@@ -325,15 +344,16 @@ async fn put_user(service: &Guarded, auth: &Auth, name: &str, body: &[u8]) -> Au
     Ok(answer)
 }
 
-async fn add_role(service: &Guarded, name: &str, kv: &Patterns) -> AuthResult<()> {
+async fn add_role(service: &Guarded, prefix: &Prefix, name: &str, kv: &Patterns) -> AuthResult<()> {
     change(service, AuthChange::AddRole { name: name.into() }).await?;
     let mut after = Accesses::new();
     apply(&mut after, kv, |access, given| access | given);
-    set(service, name, &Accesses::new(), after).await
+    set(service, prefix, name, &Accesses::new(), after).await
 }
 
 /// Adds a role, or changes its permissions.
-async fn put_role(service: &Guarded, auth: &Auth, name: &str, body: &[u8]) -> AuthResult {
+async fn put_role(service: &Guarded, known: Accounts<'_>, name: &str, body: &[u8]) -> AuthResult {
+    let Accounts { auth, prefix } = known;
     let text: RoleText = parse(body)?;
     let bad = |text: &str| Err((StatusCode::BAD_REQUEST, text.to_owned()));
     if text.role != name {
@@ -347,18 +367,22 @@ async fn put_role(service: &Guarded, auth: &Auth, name: &str, body: &[u8]) -> Au
         |Permissions { kv }: &Permissions| kv.read.iter().chain(&kv.write).all(Vec::is_empty);
     let is_new = is_empty(&text.grant) && is_empty(&text.revoke);
     if is_new {
-        add_role(service, name, &text.permissions.kv).await?;
+        add_role(service, prefix, name, &text.permissions.kv).await?;
     } else {
         if !is_empty(&text.permissions) {
             return bad("Role JSON contains both permissions and grant/revoke");
         }
-        let before = accesses(auth.role(name).ok_or_else(|| missing("Role", name))?);
+        let before = accesses(
+            prefix,
+            auth.role(name).ok_or_else(|| missing("Role", name))?,
+        );
         let mut after = before.clone();
         apply(&mut after, &text.grant.kv, |access, given| access | given);
         apply(&mut after, &text.revoke.kv, |access, given| access & !given);
-        set(service, name, &before, after).await?;
+        set(service, prefix, name, &before, after).await?;
     }
-    let mut written = role(&service.node.auth(), name)?;
+    let auth = &service.node.auth();
+    let mut written = role(Accounts { auth, prefix }, name)?;
     if !is_new {
         return Ok(json_reply(&written));
     }
@@ -374,20 +398,23 @@ async fn put_role(service: &Guarded, auth: &Auth, name: &str, body: &[u8]) -> Au
 const READ: u8 = 1;
 const WRITE: u8 = 2;
 
-/// The access of a role to each range of keys: the sum of [`READ`] and [`WRITE`].
+/// The access of a role to each range of paths: the sum of [`READ`] and [`WRITE`].
 type Accesses = BTreeMap<(Vec<u8>, Vec<u8>), u8>;
 
-fn accesses(role: &[Permission]) -> Accesses {
+/// Returns the permissions of a role that lie within `prefix`.
+fn accesses(prefix: &Prefix, role: &[Permission]) -> Accesses {
     let one = |permission: &Permission| {
         let access = match permission.access {
             Access::Read => READ,
             Access::Write => WRITE,
             Access::ReadWrite => READ | WRITE,
         };
-        let range = (permission.key.clone(), permission.range_end.clone());
-        (range, access)
+        Some((
+            prefix.paths(&permission.key, &permission.range_end)?,
+            access,
+        ))
     };
-    role.iter().map(one).collect()
+    role.iter().filter_map(one).collect()
 }
 
 /// Updates a role's read and write access with `change`, for each key range that the patterns in
@@ -446,13 +473,19 @@ fn patterns(accesses: &Accesses) -> Patterns {
 }
 
 /// Changes the permissions of a role from `before` to `after`.
-async fn set(service: &Guarded, role: &str, before: &Accesses, after: Accesses) -> AuthResult<()> {
+async fn set(
+    service: &Guarded,
+    prefix: &Prefix,
+    role: &str,
+    before: &Accesses,
+    after: Accesses,
+) -> AuthResult<()> {
     for (range, access) in after {
         if before.get(&range).copied().unwrap_or_default() == access {
             continue;
         }
         let role = role.to_owned();
-        let (key, range_end) = range;
+        let (key, range_end) = prefix.keys(&range.0, &range.1);
         let access = match access {
             0 => None,
             READ => Some(Access::Read),

@@ -16,6 +16,7 @@ use super::lease_times::times_of;
 use super::node::{ListBudget, find, list, missing};
 use super::parameters::{Ask, parse};
 use super::plan::WriteKind;
+use super::prefix::{Prefix, Tree};
 use super::request::content_type;
 use super::response::key_reply;
 use super::wait;
@@ -42,9 +43,6 @@ pub(super) async fn answer(
 ) -> Reply {
     let directory = path.strip_suffix(b"/");
     let path = directory.unwrap_or(path);
-    if path.len() >= MAX_LONG_KEY_BYTES {
-        return refused(service, &too_long("key", MAX_LONG_KEY_BYTES - 1).into());
-    }
     let mut share = Share::new(Arc::clone(&service.memory));
     let method = request.method().clone();
     let form = read_form(service, request, &mut share).await;
@@ -60,7 +58,15 @@ pub(super) async fn answer(
             }),
             Ask::Write { .. } => Similar::Txn(TxnRequest::default()),
         };
+        // A member that has not caught up may not know the prefix, so the gate comes first.
+        let prefix = Prefix::of(gate.admit_if(&similar, &|_| Ok(())).await?).await?;
+        // The key of a directory also has a slash.
+        let longest = MAX_LONG_KEY_BYTES - 1 - prefix.len();
+        if path.len() > longest {
+            return Err(too_long("key", longest).into());
+        }
         let access = NodeAccess {
+            prefix: &prefix,
             path,
             names_directory: directory.is_some(),
             is_write: matches!(similar, Similar::Txn(_)),
@@ -69,20 +75,22 @@ pub(super) async fn answer(
             .admit_if(&similar, &|check| access.needs(check))
             .await?;
         let answer = carry_out(service, ask, access).await;
-        answer.map_err(|error| shown(service, error, path))
+        prefix.confirm(service).await?;
+        answer.map_err(|error| shown(service, error, access))
     };
     let answer = answer.await;
     answer.unwrap_or_else(|error| refused(service, &error))
 }
 
 /// Returns an error in the form that the client may see. It reveals nothing about parent
-/// directories of `path` that the client may not read.
-fn shown(service: &Guarded, error: V2Error, path: &[u8]) -> V2Error {
+/// directories of the requested path that the client may not read.
+fn shown(service: &Guarded, error: V2Error, access: NodeAccess<'_>) -> V2Error {
+    let path = access.path;
     let is_around = matches!(error.code, Code::KEY_NOT_FOUND | Code::NOT_DIRECTORY)
         && error.cause != String::from_utf8_lossy(path);
     let around = NodeAccess {
         names_directory: error.code == Code::KEY_NOT_FOUND,
-        ..NodeAccess::to_read(error.cause.as_bytes())
+        ..NodeAccess::to_read(access.prefix, error.cause.as_bytes())
     };
     if is_around && !around.is_allowed(service) {
         return V2Error::at(Code::KEY_NOT_FOUND, path, error.index);
@@ -153,6 +161,7 @@ async fn get(
     let get = Get {
         service: service.clone(),
         view: read.view,
+        prefix: access.prefix.clone(),
         path: access.path.to_vec(),
         is_recursive,
         is_local,
@@ -183,6 +192,7 @@ async fn get(
 struct Get {
     service: Guarded,
     view: Arc<View>,
+    prefix: Prefix,
     path: Vec<u8>,
     is_recursive: bool,
     is_local: bool,
@@ -191,10 +201,14 @@ struct Get {
 impl Get {
     /// Returns the body of the reply. Fails if the listing exceeds `budget`.
     async fn body(&self, budget: ListBudget) -> Result<Vec<u8>, ViewRefusal> {
-        let Some(node) = find(&self.view, &self.path)? else {
-            return Err(missing(&self.view, &self.path)?.into());
+        let tree = Tree {
+            view: &self.view,
+            prefix: &self.prefix,
         };
-        let nodes = list(&self.view, node, self.is_recursive, budget)?;
+        let Some(node) = find(tree, &self.path)? else {
+            return Err(missing(tree, &self.path)?.into());
+        };
+        let nodes = list(tree, node, self.is_recursive, budget)?;
         let times = if self.is_local && self.service.node.status().leader == 0 {
             // Without a leader, the reply omits expiry times: only the leader knows the remaining
             // time of leases.

@@ -1,6 +1,5 @@
-//! The `/v2` API of etcd on the client port. It is another view of the same store: a v2 node (a
-//! file or directory) is a key, an index is a revision, and a time to live is a lease. See [`node`]
-//! for the tree.
+//! The `/v2` API of etcd on the client port. A v2 node (a file or directory) is a key behind a
+//! [`prefix`], an index is a revision, and a time to live is a lease. See [`node`] for the tree.
 
 mod access;
 mod auth;
@@ -13,6 +12,7 @@ mod members;
 mod node;
 mod parameters;
 mod plan;
+mod prefix;
 mod request;
 mod response;
 mod stats;

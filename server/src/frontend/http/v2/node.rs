@@ -1,4 +1,4 @@
-//! The tree of `/v2` in the store.
+//! The tree of `/v2` in the store. Keys are named here without their prefix.
 //!
 //! The file `/a/b` is the key `/a/b`. The directory `/a` is the key `/a/`, its *marker*, or exists
 //! implicitly because keys start with `/a/`. If there is a key `/a` too, the directory hides it.
@@ -6,11 +6,11 @@
 
 use std::ops::ControlFlow;
 
-use varve_engine::backend::Direction;
-use varve_engine::mvcc::{MvccError, View};
+use varve_engine::mvcc::MvccError;
 use varve_types::{ApiError, KeyRange, KeyValueRef};
 
 use super::error::{Code, V2Error};
+use super::prefix::Tree;
 
 /// Estimated memory in bytes of one entry of a `/v2` directory listing, in addition to its path and value.
 const NODE_BYTES: usize = size_of::<TreeNode>() + 160;
@@ -74,15 +74,14 @@ pub(super) fn below(path: &[u8]) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// Returns the v2 key or directory at `path`, if it exists.
-pub(super) fn find(view: &View, path: &[u8]) -> Result<Option<TreeNode>, MvccError> {
+pub(super) fn find(tree: Tree<'_>, path: &[u8]) -> Result<Option<TreeNode>, MvccError> {
     if path.is_empty() {
         // The root always exists.
         return Ok(Some(TreeNode::around(path, 0)));
     }
     let (marker, end) = below(path);
     let mut found = None;
-    let range = KeyRange::Between(&marker, &end);
-    view.scan(range, 0, Direction::Forward, &mut |kv| {
+    tree.scan(&marker, &end, &mut |kv| {
         found = Some(if kv.key == marker {
             TreeNode::of(&kv)
         } else {
@@ -92,7 +91,7 @@ pub(super) fn find(view: &View, path: &[u8]) -> Result<Option<TreeNode>, MvccErr
     })?;
     match found {
         Some(directory) => Ok(Some(directory)),
-        None => view.get(path, |kv| TreeNode::of(&kv)),
+        None => tree.get(path, |kv| TreeNode::of(&kv)),
     }
 }
 
@@ -107,17 +106,17 @@ pub(super) fn ancestry(path: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
 
 /// Returns the error for a v2 `path` that does not exist. It names the first component that is
 /// missing, or that is a file.
-pub(super) fn missing(view: &View, path: &[u8]) -> Result<V2Error, MvccError> {
+pub(super) fn missing(tree: Tree<'_>, path: &[u8]) -> Result<V2Error, MvccError> {
     for part in ancestry(path) {
-        match find(view, part)? {
-            None => return Ok(V2Error::at(Code::KEY_NOT_FOUND, part, view.revision())),
+        match find(tree, part)? {
+            None => return Ok(V2Error::at(Code::KEY_NOT_FOUND, part, tree.revision())),
             Some(node) if !node.is_dir && part != path => {
-                return Ok(V2Error::at(Code::NOT_DIRECTORY, part, view.revision()));
+                return Ok(V2Error::at(Code::NOT_DIRECTORY, part, tree.revision()));
             }
             Some(_) => {}
         }
     }
-    Ok(V2Error::at(Code::KEY_NOT_FOUND, path, view.revision()))
+    Ok(V2Error::at(Code::KEY_NOT_FOUND, path, tree.revision()))
 }
 
 /// Limits on the keys scanned and the memory used for a v2 directory listing.
@@ -154,7 +153,7 @@ impl ListBudget {
 /// its content and siblings in order. Fails with [`ApiError::RequestTooLarge`] if the budget does
 /// not suffice.
 pub(super) fn list(
-    view: &View,
+    tree: Tree<'_>,
     top: TreeNode,
     is_recursive: bool,
     mut budget: ListBudget,
@@ -194,8 +193,7 @@ pub(super) fn list(
                 ControlFlow::Break(())
             }
         };
-        let range = KeyRange::Between(&from, &end);
-        view.scan(range, 0, Direction::Forward, &mut visit)?;
+        tree.scan(&from, &end, &mut visit)?;
     }
     let nodes = is_within.then(|| in_order(top, nodes, budget)).flatten();
     nodes.ok_or_else(|| ApiError::RequestTooLarge.into())

@@ -2,7 +2,6 @@
 //! applied to the state in a read view. The compares of the transaction name everything that the
 //! plan relied on, so a plan from an outdated view changes nothing.
 
-use varve_engine::mvcc::View;
 use varve_types::{
     Action, Compare, CompareResult, CompareTarget, DeleteRangeRequest, IN_ORDER_DIGITS, KeyRange,
     Need, NodePut, PutRequest, RequestOp, TxnRequest,
@@ -10,6 +9,7 @@ use varve_types::{
 
 use super::error::{Code, V2Error, ViewRefusal};
 use super::node::{TreeNode, ancestry, below, find, missing};
+use super::prefix::{Prefix, Tree};
 
 /// A kind of write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub(super) struct WritePlan {
     pub(super) named: usize,
     /// The `/v2` key or directory as it was read when the write was planned, if it existed.
     pub(super) old: Option<TreeNode>,
-    /// The store key that this `/v2` write puts. Empty if it puts none.
+    /// The key that this `/v2` write puts, without the prefix. Empty if it puts none.
     pub(super) key: Vec<u8>,
     /// The id of the lease to create and attach to the key if this `/v2` write has a time to live.
     lease: i64,
@@ -86,20 +86,20 @@ impl WritePlan {
     /// Plans `write` against the state in `view`. A new v2 key or directory is attached to `lease`,
     /// whose TTL is `ttl` seconds. With a TTL of 0, it never expires.
     pub(super) fn new(
-        view: &View,
+        tree: Tree<'_>,
         write: &V2Write,
         lease: i64,
         ttl: i64,
     ) -> Result<Self, ViewRefusal> {
         match (write.path.is_empty(), write.kind) {
             (false, _) | (_, WriteKind::CreateInOrder) => {}
-            (_, WriteKind::CompareAndDelete) => return refuse(view, Code::NOT_FILE, b""),
-            _ => return refuse(view, Code::READ_ONLY_ROOT, b"/"),
+            (_, WriteKind::CompareAndDelete) => return refuse(tree, Code::NOT_FILE, b""),
+            _ => return refuse(tree, Code::READ_ONLY_ROOT, b"/"),
         }
         let mut plan = Self {
             old: match write.kind {
                 WriteKind::CreateInOrder => None,
-                _ => find(view, &write.path)?,
+                _ => find(tree, &write.path)?,
             },
             lease,
             ..Self::default()
@@ -110,27 +110,51 @@ impl WritePlan {
         };
         match write.kind {
             WriteKind::Set | WriteKind::Create | WriteKind::CreateInOrder => {
-                plan.create(view, write, put)?
+                plan.create(tree, write, put)?
             }
-            WriteKind::Update | WriteKind::CompareAndSwap => plan.update(view, write, put)?,
-            WriteKind::Delete | WriteKind::CompareAndDelete => plan.delete(view, write)?,
+            WriteKind::Update | WriteKind::CompareAndSwap => plan.update(tree, write, put)?,
+            WriteKind::Delete | WriteKind::CompareAndDelete => plan.delete(tree, write)?,
         }
+        plan.name_keys(tree.prefix);
         Ok(plan)
     }
 
-    fn create(&mut self, view: &View, write: &V2Write, put: NodePut) -> Result<(), ViewRefusal> {
+    /// Replaces the paths in the compares and operations by their keys.
+    fn name_keys(&mut self, prefix: &Prefix) {
+        let name = |path: &mut Vec<u8>| *path = prefix.key(path);
+        let name_range = |path: &mut Vec<u8>, end: &mut Vec<u8>| {
+            (*path, *end) = prefix.keys(path, end);
+        };
+        for expect in &mut self.expects {
+            match expect {
+                Expect::NoneIn(path, end) => name_range(path, end),
+                Expect::Present(path)
+                | Expect::Absent(path)
+                | Expect::Index(path, _)
+                | Expect::Value(path, _) => name(path),
+            }
+        }
+        for op in &mut self.ops {
+            match op {
+                PlannedOp::Put { key, .. } => name(key),
+                PlannedOp::Delete(path, end, _) => name_range(path, end),
+            }
+        }
+    }
+
+    fn create(&mut self, tree: Tree<'_>, write: &V2Write, put: NodePut) -> Result<(), ViewRefusal> {
         let path = match write.kind {
             WriteKind::CreateInOrder => [&write.path, &b"/"[..], &[b'0'; IN_ORDER_DIGITS]].concat(),
             _ => write.path.clone(),
         };
         let is_set = write.kind == WriteKind::Set;
         match &self.old {
-            Some(old) if is_set && old.is_dir => return refuse(view, Code::NOT_FILE, &path),
-            Some(_) if !is_set => return refuse(view, Code::KEY_EXISTS, &path),
-            None if is_set && write.is_refresh => return Err(missing(view, &path)?.into()),
+            Some(old) if is_set && old.is_dir => return refuse(tree, Code::NOT_FILE, &path),
+            Some(_) if !is_set => return refuse(tree, Code::KEY_EXISTS, &path),
+            None if is_set && write.is_refresh => return Err(missing(tree, &path)?.into()),
             _ => {}
         }
-        self.create_parents(view, &path)?;
+        self.create_parents(tree, &path)?;
         let (marker, end) = below(&path);
         let keeps_value = is_set && write.is_refresh && !write.is_dir;
         if write.kind != WriteKind::CreateInOrder {
@@ -167,22 +191,22 @@ impl WritePlan {
     }
 
     /// Creates the missing marker keys of the parent directories of `path`.
-    fn create_parents(&mut self, view: &View, path: &[u8]) -> Result<(), ViewRefusal> {
+    fn create_parents(&mut self, tree: Tree<'_>, path: &[u8]) -> Result<(), ViewRefusal> {
         let parents = || ancestry(path).filter(|part| part.len() < path.len());
         let Some(parent) = parents().next_back() else {
             return Ok(());
         };
         let (marker, _) = below(parent);
-        if view.get(&marker, |_| ())?.is_some() {
+        if tree.get(&marker, |_| ())?.is_some() {
             self.expects.push(Expect::Present(marker));
             return Ok(());
         }
         let mut is_new = false;
         for part in parents() {
             let (marker, end) = below(part);
-            let found = if is_new { None } else { find(view, part)? };
+            let found = if is_new { None } else { find(tree, part)? };
             match found {
-                Some(node) if !node.is_dir => return refuse(view, Code::NOT_DIRECTORY, part),
+                Some(node) if !node.is_dir => return refuse(tree, Code::NOT_DIRECTORY, part),
                 Some(node) if node.has_key => continue,
                 Some(_) => self.expects.push(Expect::Absent(marker.clone())),
                 // If this directory is new, so are its subdirectories.
@@ -202,10 +226,10 @@ impl WritePlan {
         Ok(())
     }
 
-    fn update(&mut self, view: &View, write: &V2Write, put: NodePut) -> Result<(), ViewRefusal> {
+    fn update(&mut self, tree: Tree<'_>, write: &V2Write, put: NodePut) -> Result<(), ViewRefusal> {
         let path = &write.path;
         let Some(old) = &self.old else {
-            return Err(missing(view, path)?.into());
+            return Err(missing(tree, path)?.into());
         };
         let is_swap = write.kind == WriteKind::CompareAndSwap;
         let action = match is_swap {
@@ -217,7 +241,7 @@ impl WritePlan {
         let (marker, end) = below(path);
         if old.is_dir {
             if is_swap || !write.value.is_empty() {
-                return refuse(view, Code::NOT_FILE, path);
+                return refuse(tree, Code::NOT_FILE, path);
             }
             self.expects.push(if old.has_key {
                 Expect::Present(marker.clone())
@@ -228,7 +252,7 @@ impl WritePlan {
             return Ok(());
         }
         if is_swap {
-            let checks = compared(old, write, view.revision())?;
+            let checks = compared(old, write, tree.revision())?;
             self.expects.extend(checks);
         }
         self.expects.push(Expect::Present(path.clone()));
@@ -238,10 +262,10 @@ impl WritePlan {
         Ok(())
     }
 
-    fn delete(&mut self, view: &View, write: &V2Write) -> Result<(), ViewRefusal> {
+    fn delete(&mut self, tree: Tree<'_>, write: &V2Write) -> Result<(), ViewRefusal> {
         let path = &write.path;
         let Some(old) = &self.old else {
-            return Err(missing(view, path)?.into());
+            return Err(missing(tree, path)?.into());
         };
         let (marker, end) = below(path);
         let is_compared = write.kind == WriteKind::CompareAndDelete;
@@ -249,7 +273,7 @@ impl WritePlan {
             let mut action = Action::Plain;
             if is_compared {
                 action = Action::Compare;
-                let checks = compared(old, write, view.revision())?;
+                let checks = compared(old, write, tree.revision())?;
                 self.expects.extend(checks);
             }
             self.expects.push(Expect::Present(path.clone()));
@@ -258,14 +282,13 @@ impl WritePlan {
             return Ok(());
         }
         if is_compared || !write.is_dir && !write.is_recursive {
-            return refuse(view, Code::NOT_FILE, path);
+            return refuse(tree, Code::NOT_FILE, path);
         }
         let content = [&marker[..], b"\0"].concat();
         let has_key = old.has_key;
         if !write.is_recursive {
-            let range = KeyRange::Between(&content, &end);
-            if !has_key || view.count(range, 0)? > 0 {
-                return refuse(view, Code::DIRECTORY_NOT_EMPTY, path);
+            if !has_key || tree.count(&content, &end)? > 0 {
+                return refuse(tree, Code::DIRECTORY_NOT_EMPTY, path);
             }
             self.expects
                 .push(Expect::NoneIn(content.clone(), end.clone()));
@@ -285,14 +308,15 @@ impl WritePlan {
         Ok(())
     }
 
-    /// Drops the auxiliary steps for `path` that the client has no permission for: writing
+    /// Drops the auxiliary steps for the key `own` that the client has no permission for: writing
     /// directory markers, and handling files with the same names as those directories. A non-empty
     /// directory exists without a marker, and hides such a file.
-    pub(super) fn keep_within(&mut self, is_allowed: impl Fn(Need<'_>) -> bool, path: &[u8]) {
-        let is_file = self.old.as_ref().is_some_and(|old| !old.is_dir);
-        let (marker, _) = below(path);
-        let is_own =
-            |key: &[u8]| key.starts_with(&marker) || (key == path && (is_file || key == self.key));
+    pub(super) fn keep_within(&mut self, is_allowed: impl Fn(Need<'_>) -> bool, own: &[u8]) {
+        let was_file = self.old.as_ref().is_some_and(|old| !old.is_dir);
+        let puts_own = |op: &PlannedOp| matches!(op, PlannedOp::Put { key, .. } if key == own);
+        let is_file = was_file || self.ops.iter().any(puts_own);
+        let (marker, _) = below(own);
+        let is_own = |key: &[u8]| key.starts_with(&marker) || (key == own && is_file);
         self.expects.retain(|expect| {
             let compare = expect.compare();
             let range = KeyRange::new(compare.key, compare.range_end);
@@ -393,6 +417,6 @@ fn compared(old: &TreeNode, write: &V2Write, index: i64) -> Result<Vec<Expect>, 
     Err(V2Error::at(Code::COMPARE_FAILED, cause.as_bytes(), index))
 }
 
-fn refuse<T>(view: &View, code: Code, path: &[u8]) -> Result<T, ViewRefusal> {
-    Err(V2Error::at(code, path, view.revision()).into())
+fn refuse<T>(tree: Tree<'_>, code: Code, path: &[u8]) -> Result<T, ViewRefusal> {
+    Err(V2Error::at(code, path, tree.revision()).into())
 }

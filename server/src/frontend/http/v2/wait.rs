@@ -6,15 +6,17 @@ use std::time::SystemTime;
 
 use hyper::StatusCode;
 use hyper::body::Bytes;
+use tokio::time::timeout;
 use varve_engine::mvcc::{EventLimits, MvccError, Revision, View};
 use varve_protocol::WireError;
-use varve_types::{Action, Check, Event, EventKind, KeyRange, KeyValueRef, Need};
+use varve_types::{Action, Check, Event, EventKind, KeyRange, KeyValue, KeyValueRef, Need};
 
 use super::access::NodeAccess;
 use super::error::{Code, V2Error};
 use super::json::{NodeChange, NodeEnd, Times};
 use super::lease_times::times_of;
 use super::node::{TreeNode, below, is_hidden, is_in};
+use super::prefix::Prefix;
 use super::response::key_reply;
 use crate::frontend::http::body::{Pieces, Sender};
 use crate::frontend::http::response::Reply;
@@ -22,6 +24,7 @@ use crate::history::watch::OwnedRange;
 use crate::runtime::task::boxed;
 use crate::service::{Guarded, LocalWatch};
 use crate::telemetry::metrics::{OpenGuard, add};
+use crate::tuning::V2_PREFIX_POLL_INTERVAL;
 
 /// A request to wait for a change.
 #[derive(Debug)]
@@ -55,28 +58,32 @@ pub(super) async fn answer(
     }
     // The watched key range starts at the file's key. It ends after the directory's marker key, or
     // after the directory's content if the watch is recursive.
-    let (marker, end) = below(&wait.path);
+    let prefix = access.prefix;
+    let key = prefix.key(&wait.path);
+    let (marker, end) = below(&key);
     let end = if wait.is_recursive {
         end
     } else {
         [&marker[..], b"\0"].concat()
     };
-    let hides_file = access.names_directory && !NodeAccess::to_read(&wait.path).is_allowed(service);
+    let hides_file =
+        access.names_directory && !NodeAccess::to_read(prefix, &wait.path).is_allowed(service);
     let first = if wait.path.is_empty() || hides_file {
         &marker
     } else {
-        &wait.path
+        &key
     };
     let mut watch = LocalWatch::open(service, first, &end, start, true)?;
     // The range also contains keys outside the watched path. They are not reported.
     watch.cursor.needed = vec![
         OwnedRange::new(first, b""),
-        OwnedRange::new(&marker, &below(&wait.path).1),
+        OwnedRange::new(&marker, &below(&key).1),
     ];
     let header = service.header(view.revision(), service.term());
     let (sender, body) = Pieces::new();
     let waiter = Waiter {
         service: service.clone(),
+        prefix: prefix.clone(),
         wait,
         begun_at: view.revision(),
         last: 0,
@@ -98,6 +105,7 @@ pub(super) async fn answer(
 
 struct Waiter {
     service: Guarded,
+    prefix: Prefix,
     wait: Wait,
     /// The store's revision when this `/v2` watch began.
     begun_at: i64,
@@ -132,7 +140,10 @@ impl Waiter {
     /// Waits for changes. Returns one line per change, and the end offset of each line.
     async fn next(&mut self, watch: &mut LocalWatch) -> Result<(Bytes, Vec<usize>), WireError> {
         let service = self.service.clone();
-        watch.changed().await;
+        // Nothing changes below a former prefix, so the client must not go on waiting there.
+        while (timeout(V2_PREFIX_POLL_INTERVAL, watch.changed()).await).is_err() {
+            self.prefix.confirm(&service).await?;
+        }
         // The permit bounds memory: one change may wake many watches, and only a few may hold their
         // events at a time.
         let _place = service.memory.changes.wait(1).await;
@@ -156,7 +167,7 @@ impl Waiter {
 
     /// Returns the change that an event stands for, if the client waits for it.
     fn change_of(&mut self, event: Event, action: Action) -> Option<NodeChange> {
-        let key = &event.kv.key[..];
+        let key = self.prefix.path(&event.kv.key)?;
         let path = key.strip_suffix(b"/").unwrap_or(key);
         let watched = &self.wait.path[..];
         if path != watched && !is_in(path, watched) {
@@ -174,12 +185,10 @@ impl Waiter {
             let (directory, plain) = directory.ok().flatten()?;
             // A client that may not read the directory learns only that the watched key is deleted.
             let needs = |check: &mut Check<'_>| check(Need::Read(KeyRange::One(&directory.kv.key)));
-            let (event, action) = match self.service.check_now(&needs) {
-                Ok(()) => (directory, plain),
-                Err(_) => (event, Action::Plain),
-            };
             self.last = index;
-            return Some(change_of(&event, action));
+            let is_readable = self.service.check_now(&needs).is_ok();
+            let of_directory = change_of(&self.prefix, &directory, plain).filter(|_| is_readable);
+            return of_directory.or_else(|| change_of(&self.prefix, &event, Action::Plain));
         }
         // As in etcd, hidden keys are omitted only from changes made after the watch began.
         let is_new = index > self.begun_at;
@@ -187,7 +196,7 @@ impl Waiter {
             return None;
         }
         self.last = index;
-        Some(change_of(&event, action))
+        change_of(&self.prefix, &event, action)
     }
 
     /// Returns the expiry of the v2 keys in a change. A key that has just expired gets the current
@@ -222,9 +231,16 @@ fn deleted_directory(view: &View, index: i64) -> Result<Option<(Event, Action)>,
     }))
 }
 
-fn change_of(event: &Event, action: Action) -> NodeChange {
-    let prev = event.prev_kv.as_ref();
-    let prev = prev.map(|kv| TreeNode::of(&KeyValueRef::from(kv)));
+/// Returns the change that an event stands for, unless its key lacks the prefix.
+fn change_of(prefix: &Prefix, event: &Event, action: Action) -> Option<NodeChange> {
+    let key = prefix.path(&event.kv.key)?;
+    let node_of = |kv: &KeyValue| {
+        TreeNode::of(&KeyValueRef {
+            key,
+            ..KeyValueRef::from(kv)
+        })
+    };
+    let prev = event.prev_kv.as_ref().map(node_of);
     let action = match (event.kind, action) {
         (EventKind::Put, Action::Create) => "create",
         (EventKind::Put, Action::Update) => "update",
@@ -234,11 +250,11 @@ fn change_of(event: &Event, action: Action) -> NodeChange {
         (EventKind::Delete, Action::Compare) => "compareAndDelete",
         (EventKind::Delete, _) => "delete",
     };
-    let mut node = TreeNode::of(&KeyValueRef::from(&event.kv));
+    let mut node = node_of(&event.kv);
     if event.kind == EventKind::Delete {
         node.value = None;
         node.created = prev.as_ref().map_or(0, |prev| prev.created);
     }
     node.modified = event.kv.mod_revision;
-    NodeChange { action, node, prev }
+    Some(NodeChange { action, node, prev })
 }

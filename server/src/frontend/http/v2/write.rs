@@ -16,6 +16,7 @@ use super::json::{NodeChange, NodeEnd, Times};
 use super::lease_times::times_of;
 use super::node::TreeNode;
 use super::plan::{V2Write, WriteKind, WritePlan};
+use super::prefix::Tree;
 use crate::service::{Guarded, random_id};
 
 /// Maximum number of attempts at a v2 API write. It is retried if a concurrent write has created or deleted
@@ -52,7 +53,11 @@ pub(super) async fn write(
             None | Some(MAX_LEASE_TTL..) => (0, 0),
             Some(ttl) => (random_id(), ttl.max(1)),
         };
-        let planned = WritePlan::new(&view, write, lease, ttl);
+        let tree = Tree {
+            view: &view,
+            prefix: access.prefix,
+        };
+        let planned = WritePlan::new(tree, write, lease, ttl);
         let mut plan = match planned {
             Ok(plan) => plan,
             Err(ViewRefusal::Store(error)) => return Err(service.wire_error(&error, &view).into()),
@@ -65,7 +70,7 @@ pub(super) async fn write(
         drop(view);
         plan.keep_within(
             |need| service.check_now(&|check| check(need)).is_ok(),
-            &write.path,
+            &access.prefix.key(&write.path),
         );
         is_current = true;
         // The expiry of the previous v2 key comes from its lease, so it is read before the write.
@@ -138,7 +143,10 @@ fn change(
         ResponseOp::DeleteRange(delete) => delete.prev_kvs.into_iter().next(),
         _ => None,
     };
-    let as_node = |kv: &KeyValue| TreeNode::of(&KeyValueRef::from(kv));
+    let as_node = |kv: &KeyValue| TreeNode {
+        path: write.path.clone(),
+        ..TreeNode::of(&KeyValueRef::from(kv))
+    };
     let implicit = plan.old.filter(|old| old.is_dir);
     let prev = prev_kv.as_ref().map(as_node).or(implicit);
     let created = prev.as_ref().map_or(index, |prev| prev.created);
