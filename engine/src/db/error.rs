@@ -122,6 +122,12 @@ pub enum DbError {
     /// The call would wait forever for a transaction that the same thread holds.
     #[error("this thread has an open transaction; write through it, or end it first")]
     InTransaction,
+    /// A call of the transaction failed or panicked after a part of its changes. The commit has changed
+    /// nothing.
+    #[error(
+        "a `retain` of this transaction failed or panicked, so the transaction was undone; repeat it"
+    )]
+    Poisoned,
 }
 
 /// Returns the message for `error`, worded for an embedded store instead of a server.

@@ -18,6 +18,7 @@
 //!    large transaction is unfinished.
 //! 2. Until the checkpoint of a large transaction is durable, readers see the state from before
 //!    that transaction.
+//! 3. No commit contains a part of a call's changes.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell, RefMut};
@@ -28,7 +29,7 @@ use varve_types::{Command, DeleteRangeRequest, KeyRange, PutRequest};
 use super::batch::{WriteBatch, check_value, ends};
 use super::batch_store::applied;
 use super::entries::Entries;
-use super::error::Result;
+use super::error::{DbError, Result};
 use super::keys::Keys;
 use super::kv::Kv;
 use super::table::{OwnedEntry, Prefix};
@@ -46,6 +47,9 @@ pub struct Transaction<'k> {
     record: RefCell<Result<WriteBatch>>,
     /// Whether a change has failed, and may be half done in `batch`.
     has_failed: Cell<bool>,
+    /// The number of calls of [`Table::retain`] that have begun and not succeeded. The predicate of one call
+    /// may start another.
+    unfinished: Cell<usize>,
     /// The number of damaged places that were known when the transaction began.
     damaged_places: u64,
     /// The transaction's exclusive right to write. The last field, because it must be released last.
@@ -66,6 +70,7 @@ impl<'k> Transaction<'k> {
             batch: RefCell::new(gate.backend().begin()?),
             record: RefCell::new(Ok(WriteBatch::new())),
             has_failed: Cell::new(false),
+            unfinished: Cell::new(0),
             _turn: turn,
         })
     }
@@ -74,23 +79,25 @@ impl<'k> Transaction<'k> {
     /// of [`Kv::put`]. Any number of tables can be open at once.
     ///
     /// # Errors
-    /// [`NameTooLong`](super::DbError::NameTooLong) above 64 bytes.
+    /// [`NameTooLong`](DbError::NameTooLong) above 64 bytes.
     pub fn open_table(&self, name: &str) -> Result<Table<'_>> {
         Ok(Table {
             prefix: Prefix::of(name)?,
             batch: &self.batch,
             record: &self.record,
             has_failed: &self.has_failed,
+            unfinished: &self.unfinished,
         })
     }
 
     /// Makes all changes durable and visible together.
     ///
     /// # Errors
-    /// Those [of writes](super::DbError#errors-of-writes). Above 4 MiB of changes, a full disk
+    /// Those [of writes](DbError#errors-of-writes). Above 4 MiB of changes, a full disk
     /// stops the store too, and the engine `memory` refuses with
-    /// [`BatchTooLarge`](super::DbError::BatchTooLarge). Such a commit also fails, and changes
+    /// [`BatchTooLarge`](DbError::BatchTooLarge). Such a commit also fails, and changes
     /// nothing, if new damage was found while the transaction was open.
+    /// [`Poisoned`](DbError::Poisoned) after a [`Table::retain`] that failed or panicked.
     pub fn commit(self) -> Result<()> {
         self.finish(true)
     }
@@ -126,6 +133,9 @@ impl<'k> Transaction<'k> {
     }
 
     fn finish(self, is_synced: bool) -> Result<()> {
+        if self.unfinished.get() > 0 {
+            return Err(DbError::Poisoned);
+        }
         let store = &self.kv.store;
         let gate = store.gate();
         let batch = self.batch.into_inner();
@@ -218,6 +228,7 @@ pub struct Table<'t> {
     batch: &'t dyn SharedBatch,
     record: &'t RefCell<Result<WriteBatch>>,
     has_failed: &'t Cell<bool>,
+    unfinished: &'t Cell<usize>,
 }
 
 debug!(Table<'_>);
@@ -226,7 +237,7 @@ impl Table<'_> {
     /// Returns the value of `key`.
     ///
     /// # Errors
-    /// Those [of reads](super::DbError#errors-of-reads).
+    /// Those [of reads](DbError#errors-of-reads).
     pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         let value = self.batch.get(self.prefix.tree(), &self.prefix.key(key))?;
         Ok(value.map(Cow::into_owned))
@@ -248,7 +259,7 @@ impl Table<'_> {
     /// Returns the number of entries. The B+tree answers in O(log n), unless it has LZ4 values.
     ///
     /// # Errors
-    /// Those [of reads](super::DbError#errors-of-reads).
+    /// Those [of reads](DbError#errors-of-reads).
     pub fn len(&self) -> Result<u64> {
         let span = self.prefix.all();
         Ok(self.batch.sums(span.tree, span.bounds())?.entries)
@@ -257,7 +268,7 @@ impl Table<'_> {
     /// Returns whether the table has no entry.
     ///
     /// # Errors
-    /// Those [of reads](super::DbError#errors-of-reads).
+    /// Those [of reads](DbError#errors-of-reads).
     pub fn is_empty(&self) -> Result<bool> {
         Ok(self.first()?.is_none())
     }
@@ -265,7 +276,7 @@ impl Table<'_> {
     /// Returns the entry with the lowest key.
     ///
     /// # Errors
-    /// Those [of reads](super::DbError#errors-of-reads).
+    /// Those [of reads](DbError#errors-of-reads).
     pub fn first(&self) -> Result<Option<OwnedEntry>> {
         self.prefix.all().outermost(self.batch, Direction::Forward)
     }
@@ -273,7 +284,7 @@ impl Table<'_> {
     /// Returns the entry with the highest key.
     ///
     /// # Errors
-    /// Those [of reads](super::DbError#errors-of-reads).
+    /// Those [of reads](DbError#errors-of-reads).
     pub fn last(&self) -> Result<Option<OwnedEntry>> {
         self.prefix.all().outermost(self.batch, Direction::Backward)
     }
@@ -281,7 +292,7 @@ impl Table<'_> {
     /// Sets `key` to `value`.
     ///
     /// # Errors
-    /// [`Api`](super::DbError::Api) if the key is empty. [`Backend`](super::DbError::Backend) if it
+    /// [`Api`](DbError::Api) if the key is empty. [`Backend`](DbError::Backend) if it
     /// has more than 1,920 bytes together with the table's name, or if the value is too long for
     /// the engine. The transaction is unchanged then. Also those of [`Table::delete`].
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
@@ -300,7 +311,7 @@ impl Table<'_> {
     /// Removes `key`, and returns whether it existed.
     ///
     /// # Errors
-    /// [`Backend`](super::DbError::Backend) if the disk is full or fails, or if a page is damaged.
+    /// [`Backend`](DbError::Backend) if the disk is full or fails, or if a page is damaged.
     /// Drop the transaction then.
     pub fn delete(&mut self, key: &[u8]) -> Result<bool> {
         let tree = self.prefix.tree();
@@ -357,14 +368,17 @@ impl Table<'_> {
     /// ```
     ///
     /// # Errors
-    /// Returns the errors of [`Table::delete`].
+    /// Returns the errors of [`Table::delete`]. After an error, or a panic of `keep`, the transaction
+    /// cannot be committed.
     pub fn retain(&mut self, mut keep: impl FnMut(&[u8], &[u8]) -> bool) -> Result<()> {
+        self.unfinished.update(|calls| calls + 1);
         let mut entries = self.prefix.all().entries(self.batch);
         while let Some((key, value)) = entries.step(Direction::Forward)? {
             if !keep(key, value) {
                 self.delete(key)?;
             }
         }
+        self.unfinished.update(|calls| calls - 1);
         Ok(())
     }
 

@@ -398,3 +398,25 @@ fn a_db_refuses_a_batch_for_a_named_table_before_it_reaches_the_log() {
         1
     );
 }
+
+#[test]
+fn a_transaction_whose_retain_has_panicked_commits_nothing() {
+    let kv = kv_on(&SimDisk::new()).unwrap();
+    kv.load_sorted([("a", "1"), ("b", "2"), ("c", "3")])
+        .unwrap();
+    // The second value makes the transaction too large for the log.
+    for length in [1, 5 << 20] {
+        let transaction = kv.begin_write().unwrap();
+        let mut table = transaction.open_table("").unwrap();
+        table.put(b"d", &vec![0; length]).unwrap();
+        let keep = |key: &[u8], _: &[u8]| {
+            assert_eq!(key, b"a", "the predicate fails");
+            false
+        };
+        assert!(catch_unwind(AssertUnwindSafe(|| table.retain(keep))).is_err());
+        table.retain(|_, _| true).unwrap();
+        assert!(matches!(transaction.commit(), Err(DbError::Poisoned)));
+        assert_eq!(kv.iter().unwrap().count(), 3);
+        assert!(kv.get(b"a").unwrap().is_some());
+    }
+}
