@@ -90,7 +90,7 @@ pub use node::clock::wall_clock;
 pub use node::core_task::CoreTask;
 pub use node::handle::NodeHandle;
 pub use node::metrics::{BUCKET_BOUNDS_US, Histogram, Metrics, OPERATIONS};
-pub use node::offline::open_stopped;
+pub use node::offline::{open_stopped, recover_stopped};
 pub use node::shared::WakeCore;
 pub use node::snapshot_receiver::SnapshotReceiver;
 pub use node::watchers::{WatchProbe, Watchers};

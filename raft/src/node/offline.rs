@@ -18,36 +18,54 @@ use crate::node::state_machine::StateMachine;
 /// Opens the store of a stopped member and applies the committed entries of its log that the last
 /// checkpoint lacks. If the member is the only voter, all its entries count as committed. Also
 /// returns the number of later log entries, which were not applied but may be committed too.
+/// To save the member's data, use [`recover_stopped`].
 ///
 /// The caller holds the lock on the data directory. No file changes if `config.disk` and the disk of
 /// the store are a [`FrozenDisk`](varve_engine::disk::frozen::FrozenDisk).
 pub fn open_stopped(config: &Config) -> Result<(Store, u64), RaftError> {
+    let member = stopped::open(config)?;
+    let last = member.replayed.log.last();
+    let committed = match member.membership.voters().count() {
+        1 => last,
+        _ => member.replayed.hard_state.commit,
+    };
+    let applied = member.store.view().applied().index;
+    let left_out = last.saturating_sub(committed.max(applied));
+    Ok((apply_log(member, committed)?, left_out))
+}
+
+/// Opens the store like [`open_stopped`], but applies the whole log, as `--force-new-cluster` does.
+///
+/// The commit index on disk lags behind the leader's. So any entry of the log may have been
+/// acknowledged to a client, with this member as part of the quorum.
+pub fn recover_stopped(config: &Config) -> Result<Store, RaftError> {
+    let member = stopped::open(config)?;
+    let last = member.replayed.log.last();
+    apply_log(member, last)
+}
+
+/// Applies the entries up to the index `last` that the member's store lacks.
+fn apply_log(member: StoppedMember, last: u64) -> Result<Store, RaftError> {
     let StoppedMember {
         store,
         membership,
         replayed,
         reader,
-    } = stopped::open(config)?;
+    } = member;
     let view = store.view();
     let auth = Arc::new(ArcSwap::from_pointee(meta::auth(&view)?));
-    let committed = match membership.voters().count() {
-        1 => replayed.log.last(),
-        _ => replayed.hard_state.commit,
-    };
     let applied = view.applied().index;
     if applied == 0 && replayed.log.last() == 0 {
         return Err(RaftError::Inconsistent(
             "this member has not received its store yet".to_owned(),
         ));
     }
-    let left_out = replayed.log.last().saturating_sub(committed.max(applied));
-    let unapplied = applied + 1..=committed;
     drop(view);
     let metrics = Arc::default();
     let watchers = Box::new(());
     let members = Arc::new(ArcSwap::new(membership));
     let mut machine = StateMachine::new(store, members, reader.clone(), watchers, auth, metrics);
-    for index in unapplied {
+    for index in applied + 1..=last {
         let Some(slot) = replayed.log.slot(index) else {
             continue; // the log ends before this index
         };
@@ -67,5 +85,5 @@ pub fn open_stopped(config: &Config) -> Result<(Store, u64), RaftError> {
         });
         machine.apply_up_to(1, &mut VecDeque::from([job]), entry.term)?;
     }
-    Ok((machine.into_store(), left_out))
+    Ok(machine.into_store())
 }

@@ -15,6 +15,36 @@ fn files(path: &Path) -> Vec<(PathBuf, SystemTime, Option<Vec<u8>>)> {
     all
 }
 
+/// The members learn of the last commit, but write it to their logs only with the next entry.
+#[tokio::test]
+async fn the_export_of_a_killed_member_and_a_forced_cluster_have_the_last_acknowledged_write() {
+    let mut cluster = Cluster::start(3, &[]);
+    let revision = put(&cluster.client(), "order", "paid").await.unwrap();
+    cluster.assert_same_state().await;
+    cluster.members.iter_mut().for_each(|member| member.kill());
+    for member in &cluster.members {
+        let source = member.data_dir.to_str().unwrap();
+        let (_, said) = run_to_end(&["export", "--from", source, "--to", "x"], cluster.path());
+        assert!(said.contains(&format!("to revision {revision} ")), "{said}");
+    }
+    cluster.members[1].extra = vec!["--force-new-cluster".to_owned()];
+    cluster.spawn(1);
+    cluster.wait_healthy();
+    let found = get(&cluster.members[1].client(), "order").await;
+    assert_eq!(found.as_deref(), Some("paid"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_running_member_that_may_lack_acknowledged_writes_is_not_exported() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.members[1..].iter_mut().for_each(|it| it.kill());
+    let endpoint = cluster.members[0].endpoint();
+    let export = ["export", "--endpoints", &endpoint, "--to", "x"];
+    let (status, said) = run_to_end(&export, cluster.path());
+    assert!(status == Some(1) && said.contains("--from"), "{said}");
+}
+
 /// The export must include the last writes of a killed node, which are only in its log.
 #[tokio::test]
 async fn data_exported_from_a_killed_or_running_node_can_be_imported() {

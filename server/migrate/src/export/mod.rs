@@ -50,8 +50,7 @@ pub struct Exported {
     pub changes: u64,
     /// Size of the snapshot file in bytes.
     pub bytes: u64,
-    /// Number of entries at the end of the member's log that were not exported, because the member did not
-    /// know whether they were committed.
+    /// Always 0, because the export of a stopped member has all entries of its log.
     pub left_out: u64,
 }
 
@@ -69,7 +68,7 @@ impl Export {
             .prefix(".varve-export-")
             .tempdir_in(parent)
             .map_err(io_failed("create a directory in", parent))?;
-        let opened = self.source.open(scratch.path())?;
+        let opened = self.source.recover(scratch.path())?;
         let view = opened.store.view();
         let path = scratch.path().join("db");
         let failed = io_failed("write", &path);

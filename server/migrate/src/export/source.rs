@@ -5,14 +5,15 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use varve_client::{Client, ClientConfig};
+use varve_client::{Client, ClientConfig, ClientError};
 use varve_engine::backend::{self, Backend, BackendError, Options};
 use varve_engine::btree;
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::mvcc::{SnapshotFileReader, SnapshotSink, Store};
 use varve_raft::layout::{LOCK_FILE, Layout, member_dir};
-use varve_raft::{Config, MEMBER_FILE, engine_of, open_stopped};
+use varve_raft::{Config, MEMBER_FILE, RaftError, engine_of, open_stopped, recover_stopped};
+use varve_types::ApiError;
 
 use crate::error::{MigrateError, Result, io_failed};
 use crate::progress;
@@ -43,26 +44,43 @@ pub enum Source {
 /// The opened store to export. No other process changes it.
 pub(crate) struct Opened {
     pub(crate) store: Store,
-    /// Number of log entries that are left out because they may be uncommitted, see
-    /// [`Exported::left_out`](super::Exported::left_out).
+    /// Number of log entries that are left out because they may be uncommitted.
     pub(crate) left_out: u64,
     _lock: Option<File>,
 }
 
+/// Opens the store of a stopped member. Also returns the number of log entries that it lacks.
+type OpenStopped = fn(&Config) -> Result<(Store, u64), RaftError>;
+
 impl Source {
-    /// Opens the store. Nothing is written, except into the directory `scratch`.
+    /// Opens the store with the writes that are known as committed. Nothing is written, except into
+    /// the directory `scratch`.
     pub(crate) fn open(&self, scratch: &Path) -> Result<Opened> {
+        self.open_with(open_stopped, scratch)
+    }
+
+    /// Opens the store like [`Source::open`], but with every write that may have been acknowledged.
+    pub(crate) fn recover(&self, scratch: &Path) -> Result<Opened> {
+        self.open_with(|config| Ok((recover_stopped(config)?, 0)), scratch)
+    }
+
+    fn open_with(&self, open_member: OpenStopped, scratch: &Path) -> Result<Opened> {
         match self {
             Self::Node { endpoint, config } => fetch(endpoint, config, scratch),
             Self::Path { path, wal_dir } if path.is_dir() => {
-                stopped(path, wal_dir.as_deref(), scratch)
+                stopped(open_member, path, wal_dir.as_deref(), scratch)
             }
             Self::Path { path, .. } => snapshot(path, scratch),
         }
     }
 }
 
-fn stopped(path: &Path, wal_dir: Option<&Path>, scratch: &Path) -> Result<Opened> {
+fn stopped(
+    open_member: OpenStopped,
+    path: &Path,
+    wal_dir: Option<&Path>,
+    scratch: &Path,
+) -> Result<Opened> {
     let refused = |why| Err(MigrateError::Refused(format!("{} {why}", path.display())));
     if Layout::of(path) == Layout::Upgrading {
         return refused("is half upgraded: start the node once");
@@ -116,7 +134,7 @@ fn stopped(path: &Path, wal_dir: Option<&Path>, scratch: &Path) -> Result<Opened
     };
     let engine = engine_of(&config(String::new()));
     let engine = engine.unwrap_or_else(|| backend::default_name().to_owned());
-    let (store, left_out) = open_stopped(&config(engine))?;
+    let (store, left_out) = open_member(&config(engine))?;
     Ok(Opened {
         store,
         left_out,
@@ -204,6 +222,7 @@ fn fetch(endpoint: &str, config: &ClientConfig, scratch: &Path) -> Result<Opened
     let mut loading = Loading::new(scratch)?;
     runtime.block_on(async {
         let client = Client::new(&[endpoint], config.clone())?;
+        catch_up(&client, endpoint).await?;
         let mut snapshot = client.snapshot(endpoint).await?;
         while let Some(chunk) = snapshot.next().await? {
             loading.push(&chunk)?;
@@ -211,4 +230,24 @@ fn fetch(endpoint: &str, config: &ClientConfig, scratch: &Path) -> Result<Opened
         Ok::<_, MigrateError>(())
     })?;
     loading.finish()
+}
+
+/// Waits until the node has all acknowledged writes. Fails if it cannot ask a leader for them.
+async fn catch_up(client: &Client, endpoint: &str) -> Result<()> {
+    client.status(endpoint).await?;
+    let is_unanswered = |error: &ClientError| {
+        matches!(error, ClientError::Timeout { .. })
+            || matches!(
+                error.api(),
+                Some(ApiError::NoLeader | ApiError::Timeout | ApiError::TimeoutLeaderFailure)
+            )
+    };
+    // Other refusals, such as a learner's, do not keep a node from sending a snapshot.
+    match client.member_list(true).await {
+        Err(error) if is_unanswered(&error) => Err(MigrateError::Refused(format!(
+            "{endpoint} reaches no leader, so its store may lack acknowledged writes: {error}. Export \
+             from another member, or stop this one and export its data directory with --from"
+        ))),
+        _ => Ok(()),
+    }
 }
