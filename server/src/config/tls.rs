@@ -208,7 +208,7 @@ pub(super) fn check(config: &Config) -> Result<Vec<String>, TlsConflict> {
     let clients = config.listen_client_urls.iter();
     let clients: Vec<_> = clients.chain(&config.listen_client_http_urls).collect();
     let peers: Vec<_> = config.listen_peer_urls.iter().collect();
-    // The health and metrics endpoints need no client certificate, even over https.
+    // An `http` URL for metrics is no contradiction, because probes present no certificates.
     let metrics = config.listen_metrics_urls.iter();
     let with_metrics: Vec<_> = clients.iter().copied().chain(metrics).collect();
     config.tls.clients.check("", &with_metrics)?;

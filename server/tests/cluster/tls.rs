@@ -83,7 +83,7 @@ fn client(cluster: &Cluster, connector: &Arc<Connector>) -> Client {
 }
 
 #[tokio::test]
-async fn client_and_peer_ports_refuse_connections_without_a_valid_certificate() {
+async fn client_peer_and_metrics_ports_refuse_connections_without_a_valid_certificate() {
     let (mut cluster, authority) = prepare(3, 3);
     let list = authority.revoke(&[]);
     cluster
@@ -111,8 +111,7 @@ async fn client_and_peer_ports_refuse_connections_without_a_valid_certificate() 
         ca: Some(authority.file.clone()),
         ..TlsFiles::default()
     };
-    // Health probes have no certificates.
-    let healthy = https_get(&connector(nobody.clone()), &metrics, "/health").await;
+    let healthy = https_get(&known, &metrics, "/health").await;
     assert!(healthy.unwrap().starts_with("HTTP/1.1 200"));
     let other = Authority::new(cluster.path(), "other");
     let stranger = TlsFiles {
@@ -127,12 +126,16 @@ async fn client_and_peer_ports_refuse_connections_without_a_valid_certificate() 
         ),
     ] {
         let refused = connector(files);
-        for address in [client_address(&cluster, 0), peer_address(&cluster, 0)] {
+        for address in [
+            client_address(&cluster, 0),
+            peer_address(&cluster, 0),
+            metrics.clone(),
+        ] {
             let reply = https_get(&refused, &address, "/version").await;
             assert!(reply.is_err(), "{reply:?}");
         }
-        wait_until("both refusals are logged", || {
-            cluster.members[0].log().matches(reason).count() == 2
+        wait_until("all refusals are logged", || {
+            cluster.members[0].log().matches(reason).count() == 3
         });
     }
     authority.revoke(&[&alice]);
@@ -146,6 +149,12 @@ async fn client_and_peer_ports_refuse_connections_without_a_valid_certificate() 
         assert!(Instant::now() < deadline, "the list is not read again");
     }
     assert!(https_get(&known, &address, "/version").await.is_err());
+    while https_get(&known, &metrics, "/metrics").await.is_ok() {
+        assert!(
+            Instant::now() < deadline,
+            "the metrics port ignores the list"
+        );
+    }
     let mut plain = TcpStream::connect(client_address(&cluster, 0))
         .await
         .unwrap();

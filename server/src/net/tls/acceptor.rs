@@ -51,7 +51,7 @@ pub(crate) struct Acceptor {
 impl Acceptor {
     /// Creates the acceptor of a port from its TLS files. Fails if a file cannot be used.
     pub(crate) fn new(config: &Config, port: Port) -> Result<Arc<Self>, TlsError> {
-        let (mut settings, ca_flag, urls) = match port {
+        let (settings, ca_flag, urls) = match port {
             Port::Peer => {
                 let urls = config.listen_peer_urls.iter();
                 let urls = urls.chain(&config.advertise_peer_urls);
@@ -64,11 +64,6 @@ impl Acceptor {
                 (config.tls.clients.clone(), "--trusted-ca-file", urls)
             }
         };
-        if port == Port::Metrics {
-            // Health probes present no certificates.
-            settings.files.ca = None;
-            settings.files.crl = None;
-        }
         let policy = config.tls.policy()?;
         let mut own = None;
         let provider = policy.provider();
