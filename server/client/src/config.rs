@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use varve_protocol::DEFAULT_REPLY_LIMIT;
 
+use crate::display::addresses_without_passwords;
 use crate::socket::UnixUrl;
 use crate::tls::{ClientTls, Connector, TlsError};
 use crate::{ClientError, Credentials, url_list};
@@ -78,7 +79,7 @@ impl Endpoint {
     /// [`ClientError::InvalidEndpoint`] for any other text.
     pub fn parse(text: &str) -> Result<Self, ClientError> {
         let text = &*url_list::tidy(text);
-        let invalid = || ClientError::InvalidEndpoint(text.to_owned());
+        let invalid = || ClientError::InvalidEndpoint(addresses_without_passwords(text));
         if let Some(url) = UnixUrl::parse(text) {
             let endpoint = Self {
                 text: text.to_owned(),
@@ -94,6 +95,9 @@ impl Endpoint {
             Some(("https", rest)) => (Some(true), rest),
             _ => (None, text),
         };
+        if addresses_without_passwords(text) != text {
+            return Err(invalid());
+        }
         let address = address.split(['/', '?', '#']).next().unwrap_or_default();
         let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
         let host_fits = match host.strip_prefix('[') {

@@ -23,6 +23,7 @@ pub use hyper::Method;
 
 use crate::ConnectionError;
 use crate::config::LOCAL_HOST;
+use crate::display::addresses_without_passwords;
 use crate::socket::{self, UnixUrl};
 use crate::tls::{ClientTls, Connector, Stream};
 
@@ -197,11 +198,11 @@ impl HttpClient {
         request_timeout: Option<Duration>,
     ) -> Result<HttpReply, HttpError> {
         let broken = |why: &dyn std::fmt::Display| HttpError::Connection {
-            url: url.to_owned(),
+            url: addresses_without_passwords(url),
             why: why.to_string(),
         };
         let late = |_| HttpError::Timeout {
-            url: url.to_owned(),
+            url: addresses_without_passwords(url),
             limit: self.timeout,
         };
         let server = Server::parse(url)?;
@@ -284,7 +285,7 @@ impl Server {
             return Ok(Self::unix(url));
         }
         let invalid = |why: String| HttpError::Url {
-            url: url.to_owned(),
+            url: addresses_without_passwords(url),
             why,
         };
         let with_host = url.replacen("://:", &format!("://{LOCAL_HOST}:"), 1);
@@ -305,9 +306,10 @@ impl Server {
         };
         let port = authority.port_u16().unwrap_or(port);
         let path = parsed.path_and_query().map_or("/", |path| path.as_str());
+        let without_user = authority.as_str().rsplit('@').next().unwrap_or_default();
         Ok(Self {
             is_tls,
-            authority: authority.to_string(),
+            authority: without_user.to_owned(),
             host: authority.host().to_owned(),
             address: format!("{}:{port}", authority.host()),
             path: path.to_owned(),

@@ -22,6 +22,8 @@ mod config;
 mod connection;
 mod coordination;
 mod credentials;
+#[doc(hidden)]
+pub mod display;
 mod endpoints;
 mod error;
 mod history;

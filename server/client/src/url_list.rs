@@ -1,12 +1,16 @@
 //! Lenient parsing of URL lists, as shell scripts and templates produce them.
 
+use crate::display::addresses_without_passwords;
+
 /// Returns the items of a list of URLs, addresses or pairs `NAME=URL`, with their schemes in lower case.
 ///
 /// Commas or spaces separate them. Empty items, quotes, and brackets around the list are left out.
+/// No address has a use for a password, so `USER:PASSWORD@` becomes `USER:***@`, which errors may quote.
 pub fn split(list: &str) -> Vec<String> {
     let list = unquoted(list);
     let inner = list.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
-    let items = inner.unwrap_or(list).split(',').flat_map(|item| {
+    let list = addresses_without_passwords(inner.unwrap_or(list));
+    let items = list.split(',').flat_map(|item| {
         let words: Vec<_> = item.split_whitespace().collect();
         // Member names and socket paths may contain spaces, so a space is not always a separator.
         if words.iter().all(|word| word.contains(':')) && !item.contains("unix:") {

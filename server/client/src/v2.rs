@@ -6,6 +6,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::display::HIDDEN;
 use crate::http::{HttpClient, HttpError, HttpReply, Method, url_at};
 use crate::socket::{is_tls, is_unix};
 
@@ -347,6 +348,8 @@ impl V2Client {
             if let Some(trace) = self.trace {
                 let data = match body {
                     "" => String::new(),
+                    // The body may have a password.
+                    _ if path.starts_with("/v2/auth/users") => format!(" -d {HIDDEN}"),
                     body => format!(" -d {body:?}"),
                 };
                 trace(&format!("curl -X {method} {url}{data}"));

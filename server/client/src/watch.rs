@@ -40,6 +40,8 @@ pub struct Watch {
     /// Whether any node has acknowledged the creation of this watch.
     open: bool,
     over: bool,
+    /// Whether the watch continues on another connection.
+    resumes: bool,
     last_header: ResponseHeader,
     /// An update that arrived while [`Watch::opened`] waited for the watch to be created. The application
     /// gets it first.
@@ -77,9 +79,18 @@ impl Watch {
             open: false,
             last_header: ResponseHeader::default(),
             over: false,
+            resumes: true,
             early: None,
             learners: BTreeSet::new(),
         }
+    }
+
+    /// Makes the watch fail if its connection breaks or its node cancels it, instead of continuing
+    /// elsewhere. The application can then check that the cluster still has the same data.
+    #[must_use]
+    pub fn without_resuming(mut self) -> Self {
+        self.resumes = false;
+        self
     }
 
     /// Waits for the next update. Returns `None` after an error, because the watch has
@@ -151,6 +162,14 @@ impl Watch {
                 Ok(FrameOutcome::Update(update))
             }
             Ok(FrameOutcome::Nothing) => Ok(FrameOutcome::Nothing),
+            Err(StreamEnd::Resume) if !self.resumes => {
+                let endpoint = stream.replies.connection.endpoint().to_owned();
+                let reason = "the watch was interrupted".to_owned();
+                self.stream = None;
+                self.over = true;
+                self.client.leave_current();
+                Err(ClientError::ConnectionLost { endpoint, reason })
+            }
             Err(StreamEnd::Resume) => {
                 let was_open = stream.is_open;
                 self.stream = None;
@@ -206,7 +225,7 @@ impl Watch {
                         });
                     }
                 }
-                Err(error) if is_refused(&error) => return Err(error),
+                Err(error) if is_refused(&error) || !self.resumes => return Err(error),
                 Err(_) => {}
             }
             sleep(WAIT_RETRY_INTERVAL).await;
