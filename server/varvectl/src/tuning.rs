@@ -40,7 +40,7 @@ pub(crate) const BACKUP_METRICS_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) const BACKUP_QUIET_SECONDS: i64 = 60;
 
 /// Gap in seconds between two backup files above which it counts as a possible outage of the backup. A
-/// restore to a time inside such a gap may warn that it is inexact.
+/// restore to a time inside such a gap fails if a change in the gap has no reliable time.
 pub(crate) const BACKUP_AWAY_SECONDS: i64 = 2;
 
 /// Tolerated clock skew between the leader and the backup process, in seconds.

@@ -3,8 +3,7 @@
 use varve_types::ClusterVersion;
 
 use super::{
-    FakeClock, Follower, await_saved, files, keys_of, passed_second, replace_data,
-    restored_with_output, run,
+    FakeClock, Follower, advice_in, await_saved, files, keys_of, passed_second, replace_data, run,
 };
 use crate::common::{Cluster, wait_for_version, wait_until};
 
@@ -57,7 +56,7 @@ fn replayed_writes_keep_their_timestamps() {
 }
 
 #[test]
-fn below_cluster_version_4_a_restore_warns_if_no_backup_ran_at_the_target_time() {
+fn below_cluster_version_4_a_restore_is_refused_if_no_backup_ran_at_the_target_time() {
     let mut cluster = Cluster::start(1, &[]);
     let hold = format!("role add {}", ClusterVersion::THIRD.hold_role());
     for line in [&hold, "snapshot save held"] {
@@ -75,10 +74,23 @@ fn below_cluster_version_4_a_restore_warns_if_no_backup_ran_at_the_target_time()
     let _follower = Follower::start(&cluster, "");
     await_saved(&cluster, 2);
     let at = format!("backup --at {}", seconds[1]);
-    let (_, output) = restored_with_output(&cluster, &at).unwrap();
-    for warning in ["may have a wrong time", "users or roles changed"] {
-        assert!(output.contains(warning), "{output}");
+    let error = keys_of(&cluster, &at).unwrap_err();
+    for doubt in ["may have a wrong time", "users or roles changed", "--rev"] {
+        assert!(error.contains(doubt), "{error}");
     }
+}
+
+#[test]
+fn a_restore_of_a_time_after_the_last_file_is_refused_and_names_that_file() {
+    let cluster = dating_cluster(1);
+    let follower = Follower::start(&cluster, "");
+    run(&cluster, "put saved v").unwrap();
+    await_saved(&cluster, 2);
+    drop(follower);
+    run(&cluster, "put unsaved v").unwrap();
+    let error = keys_of(&cluster, &format!("backup --at {}", passed_second())).unwrap_err();
+    assert!(error.contains("later changes may be missing"), "{error}");
+    assert_eq!(keys_of(&cluster, &advice_in(&error)).unwrap(), "saved");
 }
 
 #[test]

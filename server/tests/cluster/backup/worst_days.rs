@@ -142,10 +142,8 @@ impl Day {
         let error = match restored_with_output(&self.cluster, arguments) {
             Ok((new, output)) => {
                 let found = state(&new).await;
-                let is_warned = output.contains("changes after it are missing");
-                let is_older = is_warned && self.states.contains(&found);
-                assert!(found == expected || is_older, "{}", context(&output));
-                return found == expected;
+                assert!(found == expected, "{}", context(&output));
+                return true;
             }
             Err(error) => error,
         };
@@ -229,7 +227,7 @@ async fn live_through(seed: u64) -> Option<usize> {
 
 #[tokio::test]
 #[ignore = "needs libfaketime"]
-async fn after_random_faults_each_restore_is_exact_or_fails_or_warns() {
+async fn after_random_faults_each_restore_is_exact_or_fails() {
     let seeds = std::env::var("VARVE_BACKUP_SEEDS").map_or(3, |it| it.parse().unwrap());
     let mut exact = 0;
     for seed in 0..seeds {

@@ -40,6 +40,21 @@ impl Selection {
             until: None,
         }
     }
+
+    /// Selects `revision` from the verified `files` of a chain. Leases and users come from the last
+    /// file up to `second`.
+    fn at(chain: &Chain, files: &[ChainFile], second: i64, revision: i64) -> Self {
+        let is_past = |it: &&ChainFile| it.time <= second && it.revision <= revision;
+        let past = files.iter().take_while(is_past).count().max(1);
+        if files[past - 1].revision == revision {
+            return Self::whole(chain, past);
+        }
+        let count = 1 + files.partition_point(|it| it.revision < revision);
+        Self {
+            until: Some(revision),
+            ..Self::whole(chain, count.min(files.len()))
+        }
+    }
 }
 
 impl Backup {
@@ -241,11 +256,13 @@ impl History {
         })
     }
 
-    /// Returns the files for the end of `second`, or `None` if the chain begins later.
+    /// Returns the files for the end of `second`, or `None` if the chain begins later. Fails unless
+    /// they certainly give the state of that moment.
     fn at_second(&self, chain: &Chain, second: i64) -> CtlResult<Option<Selection>> {
         let mut timeline = Timeline::new(second);
         let mut before = None::<Facts>;
         let mut verified = 0;
+        let mut doubt = None;
         while verified < chain.files.len() && !timeline.is_over() {
             let facts = match Facts::read(chain, verified, before.as_ref()) {
                 Ok(facts) => facts,
@@ -255,7 +272,7 @@ impl History {
             timeline.add(chain.files[verified], &facts.marks);
             if let Some(before) = &before {
                 let window = [chain.files[verified - 1], chain.files[verified]];
-                warn_if_away(second, window, before, &facts);
+                doubt = doubt.or(doubt_about_gap(second, window, before, &facts));
             }
             before = Some(facts);
             verified += 1;
@@ -267,33 +284,37 @@ impl History {
             Found::Unknown { least, most } => return Err(unknown(second, files, least, most)),
         };
         if !timeline.is_over() {
-            self.check_next_write(second, revision)?;
-            let last = chain.last();
-            let goes_on =
-                |it: &Chain| it.first().revision <= last.revision && it.last().time > second;
-            if !self.chains.iter().any(goes_on) {
-                note!(
-                    "warning: the last file is of {last}; changes after it are missing, if there were any"
-                );
-            }
+            doubt = doubt.or(self.doubt_about_end(chain, second, revision)?);
         }
-        // Leases and users come from the last file up to that second.
-        let is_past = |it: &&ChainFile| it.time <= second && it.revision <= revision;
-        let past = files.iter().take_while(is_past).count().max(1);
-        if files[past - 1].revision == revision {
-            return Ok(Some(Selection::whole(chain, past)));
+        let selection = Selection::at(chain, files, second, revision);
+        match doubt {
+            Some(doubt) => Err(inexact(second, &doubt, revision, &selection)),
+            None => Ok(Some(selection)),
         }
-        let count = 1 + files.partition_point(|it| it.revision < revision);
-        Ok(Some(Selection {
-            until: Some(revision),
-            ..Selection::whole(chain, count.min(verified))
-        }))
+    }
+
+    /// Returns why changes up to `second` may be missing from a chain that ends with `revision`.
+    fn doubt_about_end(
+        &self,
+        chain: &Chain,
+        second: i64,
+        revision: i64,
+    ) -> CtlResult<Option<String>> {
+        let last = chain.last();
+        let goes_on = |it: &Chain| it.first().revision <= last.revision && it.last().time > second;
+        if !self.chains.iter().any(goes_on) {
+            return Ok(Some(format!(
+                "the last file is of {last}, so later changes may be missing"
+            )));
+        }
+        self.check_next_write(second, revision)
     }
 
     /// Fails if the write after `revision` was not made after `second`, according to the leader's
     /// timestamp. This matters if the selected chain ends at `revision`, because that chain then
-    /// dates the next write only by the backup process's clock.
-    fn check_next_write(&self, second: i64, revision: i64) -> CtlResult {
+    /// dates the next write only by the backup process's clock. Returns a doubt if the write's file is
+    /// unreadable.
+    fn check_next_write(&self, second: i64, revision: i64) -> CtlResult<Option<String>> {
         for chain in self
             .chains
             .iter()
@@ -306,13 +327,10 @@ impl History {
             let path = chain.path(next);
             let read = open_snapshot(&path).map(|file| file.verify_and_tell(|it| facts.note(it)));
             let Ok(Ok(_)) = read else {
-                note!(
-                    "warning: {} cannot be read, so only the follower's clock says that revision \
-                     {revision} was the last of that second; changes after it are missing, if there \
-                     were any",
-                    path.display()
-                );
-                continue;
+                let path = path.display();
+                return Ok(Some(format!(
+                    "{path} has the next write, and cannot be read"
+                )));
             };
             // A write without its own timestamp has the second of the preceding write.
             let own = facts
@@ -328,29 +346,47 @@ impl History {
                 ));
             }
         }
-        Ok(())
+        Ok(None)
     }
 }
 
-/// Warns if `second` falls into a long gap between two backup files, and changes were made in that
-/// gap whose exact time is unknown.
-fn warn_if_away(second: i64, [opened, closed]: [ChainFile; 2], before: &Facts, after: &Facts) {
+/// Returns a doubt if `second` falls into a long gap between two backup files, and changes were made
+/// in that gap whose exact time is unknown.
+fn doubt_about_gap(
+    second: i64,
+    [opened, closed]: [ChainFile; 2],
+    before: &Facts,
+    after: &Facts,
+) -> Option<String> {
     let is_long = closed.time - opened.time > BACKUP_AWAY_SECONDS;
     if !is_long || !(opened.time..closed.time).contains(&second) {
-        return;
+        return None;
     }
+    let mut doubts = Vec::new();
     if closed.revision > opened.revision && !(before.has_leaders_times && after.has_leaders_times) {
-        note!(
-            "warning: the writes between {opened} and {closed} may have a wrong time, because below \
-             cluster version 4 a member dates them when it applies them; `--rev` names a state exactly"
-        );
+        doubts.push("writes may have a wrong time, because the cluster version was below 4");
     }
     if before.auth != after.auth {
-        note!(
-            "warning: users or roles changed between {opened} and {closed}, at an unknown time; the \
-             restore has the older ones"
+        doubts.push("users or roles changed at an unknown time");
+    }
+    (!doubts.is_empty())
+        .then(|| format!("between {opened} and {closed}, {}", doubts.join(", and ")))
+}
+
+/// Returns the error for a time whose state may differ from `nearest`, which ends with `revision`.
+fn inexact(second: i64, doubt: &str, revision: i64, nearest: &Selection) -> CtlError {
+    let time = format_time(second).unwrap_or_default();
+    let mut text = format!(
+        "the backup cannot tell the exact state of {time}: {doubt}. To accept the nearest keys, with \
+         the leases and users of an earlier file, replace --at by `--rev {revision}`"
+    );
+    if let (Some(file), None) = (nearest.files.last(), nearest.until) {
+        text += &format!(
+            ". The nearest file is restored by `snapshot restore {}`",
+            shell_word(file)
         );
     }
+    failed(text)
 }
 
 /// Returns the error for a time whose revision is known only to lie between `least` and `most`.
