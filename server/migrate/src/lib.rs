@@ -9,6 +9,8 @@
 //! | `in_place` | a copy inside etcd's data directory, which takes the place of etcd's member |
 //! | `etcd` | etcd's buckets, messages and log |
 //! | `bbolt` | the file format of etcd's database |
+//! | `connection` | the settings with which all tools connect to a cluster |
+//! | `flags` | Go's boolean flags, and errors about a command line that repeat no password |
 //! | [`new_member`] | a data directory that appears completely or not at all; `varvectl snapshot restore` uses it, too |
 //! | [`output`] | a file that appears completely or not at all, or a pipe |
 //! | [`paced`] | writes a large file without delaying a node on the same disk |
@@ -20,9 +22,13 @@
 
 mod bbolt;
 pub mod cli;
+#[doc(hidden)]
+pub mod connection;
 mod error;
 mod etcd;
 mod export;
+#[doc(hidden)]
+pub mod flags;
 mod import;
 #[doc(hidden)]
 pub mod in_place;

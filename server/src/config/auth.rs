@@ -38,8 +38,10 @@ pub struct JwtOptions {
 pub(super) enum AuthTokenError {
     #[error("expected simple or jwt,OPTION=VALUE,...")]
     UnknownKind,
-    #[error("unknown option {part:?}, expected pub-key, priv-key, sign-method or ttl")]
-    UnknownOption { part: String },
+    #[error("unknown option {name:?}, expected pub-key, priv-key, sign-method or ttl")]
+    UnknownOption { name: String },
+    #[error("pub-key and priv-key take the path of a file, not the key itself")]
+    InlineKey,
     #[error("jwt needs sign-method")]
     NoMethod,
     #[error("jwt needs pub-key or priv-key")]
@@ -67,15 +69,18 @@ impl AuthToken {
             match part.split_once('=') {
                 // As in etcd, an option without a value is not set.
                 Some(("pub-key" | "priv-key" | "sign-method" | "ttl", "")) => {}
+                Some((_, text)) if text.contains("-----BEGIN") => {
+                    return Err(AuthTokenError::InlineKey);
+                }
                 Some(("pub-key", file)) => options.public_key = Some(file.into()),
                 Some(("priv-key", file)) => options.private_key = Some(file.into()),
                 Some(("sign-method", method)) => options.method = method.to_owned(),
                 Some(("ttl", ttl)) => options.ttl = time_to_live(ttl)?,
-                _ => {
-                    return Err(AuthTokenError::UnknownOption {
-                        part: part.to_owned(),
-                    });
+                Some((name, _)) => {
+                    let name = name.to_owned();
+                    return Err(AuthTokenError::UnknownOption { name });
                 }
+                None => return Err(AuthTokenError::UnknownKind),
             }
         }
         if options.method.is_empty() {

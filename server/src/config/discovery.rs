@@ -1,13 +1,17 @@
 //! `--discovery*`: how a node finds the other members before its first start.
 
+use std::convert::Infallible;
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use varve_client::Credentials;
+use varve_client::display::addresses_without_passwords;
 use varve_client::tls::{ClientTls, TlsFiles};
+use varve_migrate::connection::ConnectionFlags;
 
 /// The discovery settings. An empty string means that the flag is not set.
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default)]
 #[allow(missing_docs)] // Each is the flag of its name, with `discovery-` before it.
 pub struct Discovery {
     /// `--discovery`: the URL of a cluster's directory in a v2 API.
@@ -30,6 +34,16 @@ pub struct Discovery {
     pub srv: String,
     pub srv_name: String,
     pub dns: Option<SocketAddr>,
+}
+
+impl fmt::Debug for Discovery {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Discovery")
+            .field("url", &addresses_without_passwords(&self.url))
+            .field("endpoints", &self.endpoints)
+            .field("srv", &self.srv)
+            .finish_non_exhaustive()
+    }
 }
 
 /// A contradiction between the flags of discovery.
@@ -55,24 +69,28 @@ impl Discovery {
         !self.url.is_empty() || !self.endpoints.is_empty() || !self.srv.is_empty()
     }
 
-    /// Returns how to connect to `endpoints` with TLS. If no TLS flag for discovery is set, only
-    /// `https://` endpoints use TLS.
+    /// Returns how to connect to `endpoints` with TLS, if a flag or one of them asks for it.
     pub fn tls(&self) -> Option<ClientTls> {
-        let has_flags = self.files != TlsFiles::default() || self.insecure_skip_tls_verify;
-        (has_flags || !self.insecure_transport).then(|| ClientTls {
-            files: self.files.clone(),
-            skip_verify: self.insecure_skip_tls_verify,
-            ..ClientTls::default()
-        })
+        self.connection().tls(&self.endpoints)
     }
 
     /// Returns the credentials for the discovery service, if any are set.
     pub fn credentials(&self) -> Option<Credentials> {
-        let (name, password) = match self.user.split_once(':') {
-            Some(parts) if self.password.is_empty() => parts,
-            _ => (&*self.user, &*self.password),
+        let no_password = || Ok::<_, Infallible>(String::new());
+        let Ok(credentials) = self.connection().credentials(no_password);
+        credentials
+    }
+
+    fn connection(&self) -> ConnectionFlags {
+        let mut flags = ConnectionFlags {
+            insecure_transport: Some(self.insecure_transport && !self.insecure_skip_tls_verify),
+            insecure_skip_tls_verify: Some(self.insecure_skip_tls_verify),
+            user: Some(self.user.clone()),
+            password: Some(self.password.clone()),
+            ..ConnectionFlags::default()
         };
-        (!name.is_empty()).then(|| Credentials::new(name, password))
+        flags.set_files(self.files.clone());
+        flags
     }
 
     /// Checks the flags against each other. The error messages are etcd's.

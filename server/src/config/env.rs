@@ -1,7 +1,10 @@
 //! Reads settings from environment variables. `--data-dir` is `VARVE_DATA_DIR`, or `ETCD_DATA_DIR`
 //! as in etcd. If both are set, the `VARVE_` variable takes precedence.
 
-use super::{Called, etcd};
+use std::fmt::Display;
+
+use super::error::conceal;
+use super::{Called, ConfigError, etcd};
 
 const VARVE: &str = "VARVE_";
 const ETCD: &str = "ETCD_";
@@ -15,6 +18,19 @@ pub(super) struct Variable {
     pub(super) flag: &'static str,
     pub(super) name: String,
     pub(super) value: String,
+}
+
+impl Variable {
+    /// Returns the error for the variable's value.
+    pub(super) fn invalid(&self, why: impl Display) -> ConfigError {
+        let (value, why) = conceal(self.flag, &self.value, why);
+        let variable = self.name.clone();
+        ConfigError::Environment {
+            variable,
+            value,
+            why,
+        }
+    }
 }
 
 /// Settings from the environment.

@@ -2,12 +2,15 @@
 //! the keys for TLS, sockets and discovery may also be in nested sections.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::Path;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use serde_saphyr::Spanned;
+use varve_client::display::without_secrets;
 
+use super::error::conceal;
 use super::options::{self, Group};
 use super::{ConfigError, etcd};
 
@@ -65,6 +68,20 @@ pub(super) fn read(
     parse(&text, warnings).map_err(|error| failed(error.to_string()))
 }
 
+/// Returns the error for the value of a setting in the file `path`.
+pub(super) fn invalid(
+    path: Option<&Path>,
+    name: &str,
+    text: &str,
+    why: impl Display,
+) -> ConfigError {
+    let (value, why) = conceal(name, text, why);
+    ConfigError::File {
+        path: path.map(Path::to_owned).unwrap_or_default(),
+        why: format!("invalid value {value:?} for {name}: {why}"),
+    }
+}
+
 pub(super) fn parse(
     text: &str,
     warnings: &mut Vec<String>,
@@ -92,7 +109,7 @@ pub(super) fn parse(
             continue;
         }
         let unknown = ConfigFileError::UnknownSetting {
-            key: key.clone(),
+            key: without_secrets(&key),
             nearest: nearest(&key).1,
         };
         // Ignoring a misspelled security setting could leave a port open to everybody.
@@ -120,6 +137,8 @@ fn document(text: &str) -> Result<BTreeMap<String, Value>, ConfigFileError> {
     }
     let options = serde_saphyr::options! {
         duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins,
+        // The lines around an error may have a password.
+        with_snippet: false,
         // A name such as `12345678e901` looks like an infinite number.
         non_finite_float_policy: serde_saphyr::NonFiniteFloatPolicy::PassThrough,
     };

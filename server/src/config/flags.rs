@@ -1,6 +1,10 @@
 //! Parses the command line like Go's flag package. `-name x`, `--name x`, `-name=x` and
 //! `--name=x` are equal. A boolean flag needs no value.
 
+use varve_client::display::without_secrets;
+use varve_migrate::flags::shown_argument;
+
+use super::error::{conceal, is_secret};
 use super::{ConfigError, etcd, values};
 
 /// The parsed command line.
@@ -18,6 +22,7 @@ pub(super) struct Flags {
 
 fn boolean(name: &str, text: &str) -> Result<bool, ConfigError> {
     values::boolean(text).map_err(|why| {
+        let (text, why) = conceal(name, text, why);
         ConfigError::Flag(format!("invalid boolean value {text:?} for -{name}: {why}"))
     })
 }
@@ -51,18 +56,17 @@ pub(super) fn split(
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
         let Some(body) = argument.strip_prefix("--").or(argument.strip_prefix('-')) else {
-            return Err(ConfigError::Flag(format!(
-                "{argument:?} is not a valid flag"
-            )));
+            return Err(stray(argument, flags.last()));
         };
         if body.is_empty() || body.starts_with(['-', '=']) {
+            let argument = without_secrets(argument);
             return Err(ConfigError::Flag(format!("bad flag syntax: {argument}")));
         }
         let (name, inline) = match body.split_once('=') {
             Some((name, value)) => (name, Some(value)),
             None => (body, None),
         };
-        let refused = |why| ConfigError::Flag(format!("flag {why}: -{name}"));
+        let refused = |why| ConfigError::Flag(format!("flag {why}: -{}", without_secrets(name)));
         let value = match (is_switch(name), inline) {
             (None, _) => return Err(refused("provided but not defined")),
             (_, Some(value)) => value,
@@ -76,8 +80,22 @@ pub(super) fn split(
     Ok(flags)
 }
 
+/// Returns the error for an argument that is no flag, and follows the flag and value in `previous`.
+fn stray(argument: &str, previous: Option<&(&str, &str)>) -> ConfigError {
+    // The argument may be a part of a password, or the value of a flag that was taken for a value.
+    let secret = previous.and_then(|(name, value)| {
+        let taken = value.strip_prefix('-').filter(|it| is_secret(it));
+        taken.or(is_secret(name).then_some(*name))
+    });
+    ConfigError::Flag(match secret {
+        Some(name) => format!("the argument after the value of -{name} is not a valid flag"),
+        None => format!("{:?} is not a valid flag", shown_argument(argument)),
+    })
+}
+
 /// Returns the error for a flag's value.
 pub(super) fn invalid(name: &str, text: &str, why: impl std::fmt::Display) -> ConfigError {
+    let (text, why) = conceal(name, text, why);
     ConfigError::Flag(format!("invalid value {text:?} for flag -{name}: {why}"))
 }
 

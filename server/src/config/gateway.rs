@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use varve_client::{ClientError, Endpoint, url_list};
+use varve_migrate::flags::shown_argument;
 
 use super::values::{ValueError, address, boolean, duration, path};
 use super::{Called, ConfigError, flags};
@@ -80,7 +81,8 @@ impl GatewayConfig {
             arguments[*at] == "start" && flags::split(&arguments[..*at], is_switch).is_ok()
         };
         let Some(command) = (0..arguments.len()).find(is_command) else {
-            let why = format!("expected the command start, not {:?}", arguments[0]);
+            let first = shown_argument(&arguments[0]);
+            let why = format!("expected the command start, not {first:?}");
             return Err(ConfigError::Flag(why));
         };
         let mut given = flags::split(&arguments[..command], is_switch)?;

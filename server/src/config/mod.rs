@@ -108,6 +108,7 @@ pub fn load_as(
     if let Some((_, name)) = all.rfind(|(flag, _)| *flag == "name")
         && name.contains([',', '='])
     {
+        let name = varve_client::display::without_secrets(name);
         return Err(ConfigError::Invalid(format!(
             "--name {name:?} must have no comma and no =, which separate the parts of --initial-cluster"
         )));
@@ -131,17 +132,10 @@ pub fn load_as(
         Ok::<_, setting_error::SettingError>(())
     };
     for (name, text) in &from_file {
-        apply(name, text, true).map_err(|why| ConfigError::File {
-            path: path.clone().unwrap_or_default(),
-            why: format!("invalid value {text:?} for {name}: {why}"),
-        })?;
+        apply(name, text, true).map_err(|why| file::invalid(path.as_deref(), name, text, why))?;
     }
     for variable in &environment.settings {
-        apply(variable.flag, &variable.value, false).map_err(|why| ConfigError::Environment {
-            variable: variable.name.clone(),
-            value: variable.value.clone(),
-            why: why.to_string(),
-        })?;
+        apply(variable.flag, &variable.value, false).map_err(|why| variable.invalid(why))?;
     }
     for (name, text) in &flags.settings {
         apply(name, text, false).map_err(|why| flags::invalid(name, text, why))?;

@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
+use varve_client::display::addresses_without_passwords;
 use varve_client::socket::UnixUrl;
 use varve_client::url_list::plain;
 
@@ -32,7 +33,7 @@ pub struct Url {
 impl Url {
     /// Parses a URL with a host and a port. Errors have etcd's texts.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let text = text.trim();
+        let text = &*addresses_without_passwords(text.trim());
         let (scheme, rest) = match text.split_once("://") {
             Some(("http", rest)) => (Scheme::Http, rest),
             Some(("https", rest)) => (Scheme::Https, rest),
@@ -47,6 +48,9 @@ impl Url {
                 ));
             }
         };
+        if rest.contains('@') {
+            return Err(format!("URL must not contain a user or a password: {text}"));
+        }
         if rest.contains(['/', '?', '#']) {
             return Err(format!("URL must not contain a path: {text}"));
         }
@@ -57,7 +61,7 @@ impl Url {
             None if host.contains(':') => return Err(malformed()),
             None => host,
         };
-        if host.contains(['@', '[', ']', ' ']) {
+        if host.contains(['[', ']', ' ']) {
             return Err(malformed());
         }
         let port = port.parse().map_err(|_| malformed())?;

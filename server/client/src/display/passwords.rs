@@ -39,8 +39,8 @@ pub fn addresses_without_passwords(list: &str) -> String {
             let (before, rest) = part.split_at(*colon);
             let mut item = before.rsplit(',').next().unwrap_or_default();
             item = item.trim_start_matches([' ', '"', '\'']);
-            let is_path =
-                item.contains('/') || matches!(item.split(':').next(), Some("unix" | "unixs"));
+            let is_path = item.contains('/') && !item.contains("//")
+                || matches!(item.split(':').next(), Some("unix" | "unixs"));
             let is_ipv6 = item.contains('[') && rest.contains("]:");
             !is_path && !is_ipv6 && !is_port(&rest[1..])
         });

@@ -1,5 +1,6 @@
 //! A registry in the v2 API: `DIRECTORY/_config/size`, and a key for each member.
 
+use varve_client::display::addresses_without_passwords;
 use varve_client::http::{HttpClient, Method};
 use varve_client::{V2Client, V2Error, V2Request};
 
@@ -18,17 +19,16 @@ pub(super) struct V2Registry {
 
 impl V2Registry {
     pub(super) fn new(flags: &Discovery) -> Result<Self, DiscoveryError> {
-        let (server, directory) = flags
-            .url
-            .split_once(KEYS)
-            .ok_or(DiscoveryError::InvalidUrl)?;
+        let url = addresses_without_passwords(&flags.url);
+        let (server, directory) = url.split_once(KEYS).ok_or(DiscoveryError::InvalidUrl)?;
         let directory = directory.trim_matches('/');
         if server.is_empty() || directory.is_empty() {
             return Err(DiscoveryError::InvalidUrl);
         }
         let mut http = HttpClient::new(flags.dial_timeout);
         if !flags.proxy.is_empty() {
-            let proxy = flags.proxy.trim_start_matches("http://");
+            let proxy = addresses_without_passwords(&flags.proxy);
+            let proxy = proxy.trim_start_matches("http://");
             http.proxy = Some(proxy.trim_end_matches('/').to_owned());
         }
         Ok(Self {

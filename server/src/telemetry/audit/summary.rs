@@ -1,6 +1,7 @@
 //! Describes requests for the audit log. Passwords, tokens and values are left out.
 
 use serde_json::json;
+use varve_client::display::addresses_without_passwords;
 use varve_protocol::Request;
 use varve_raft::Change;
 use varve_types::{
@@ -63,9 +64,9 @@ fn administrative(request: &Request<'_>) -> Option<JsonObject> {
             // A login with a token has no user name.
             only("authenticate").with("name", login.token.is_empty().then_some(&*login.name))
         }
-        Request::MemberAdd(add) => only("member_add").with("peer_urls", &*add.peer_urls),
+        Request::MemberAdd(add) => only("member_add").with("peer_urls", shown(&add.peer_urls)),
         Request::MemberUpdate(to) => {
-            member("member_update", to.id).with("peer_urls", &*to.peer_urls)
+            member("member_update", to.id).with("peer_urls", shown(&to.peer_urls))
         }
         Request::MemberRemove(to) => member("member_remove", to.id),
         Request::MemberPromote(to) => member("member_promote", to.id),
@@ -161,4 +162,9 @@ pub(crate) fn text(key: &[u8]) -> String {
         Ok(text) => text.to_owned(),
         Err(_) => key.escape_ascii().to_string(),
     }
+}
+
+/// Returns the URLs of a request, which may be invalid, without their passwords.
+fn shown(urls: &[String]) -> Vec<String> {
+    Vec::from_iter(urls.iter().map(|url| addresses_without_passwords(url)))
 }

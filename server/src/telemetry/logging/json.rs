@@ -10,6 +10,7 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
+use varve_client::display::{printable, without_passwords};
 
 /// Formats events as lines.
 pub(super) struct JsonLines;
@@ -40,12 +41,13 @@ where
 /// Returns a line. `others` is empty or `,"name":value,...`.
 pub(super) fn line(level: Level, caller: &str, message: &str, others: &str) -> String {
     let level = level.min(Level::DEBUG).as_str().to_ascii_lowercase();
-    format!(
-        "{{\"level\":\"{level}\",\"ts\":\"{:.6}\",\"caller\":{},\"msg\":{}{others}}}\n",
+    let line = format!(
+        "{{\"level\":\"{level}\",\"ts\":\"{:.6}\",\"caller\":{},\"msg\":{}{others}}}",
         Timestamp::now(),
         Value::from(caller),
         Value::from(message),
-    )
+    );
+    printable(line) + "\n"
 }
 
 /// Returns the file name with its parent directory.
@@ -73,8 +75,9 @@ impl Visit for JsonFields {
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
+        let value = without_passwords(value);
         match field.name() {
-            "message" => value.clone_into(&mut self.message),
+            "message" => self.message = value,
             _ => self.add(field, Value::from(value)),
         }
     }

@@ -1,7 +1,7 @@
 //! The diagnostic log of the process.
 //!
 //! Each output has a thread of its own. Invariant: no other thread waits for an output, which may
-//! hang or be gone.
+//! hang or be gone. An event is one line, without control characters and without the passwords of URLs.
 
 mod journal;
 mod json;
@@ -10,14 +10,18 @@ mod options;
 mod writer;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::fmt::{self, Debug};
 use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
 use std::time::Instant;
 
+use tracing::field::Field;
 use tracing::{Level, Metadata};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::format::{Writer, debug_fn};
 use tracing_subscriber::prelude::*;
+use varve_client::display::{printable, without_passwords};
 
 pub(crate) use self::object::JsonObject;
 pub(crate) use self::options::LogOptionError;
@@ -27,7 +31,7 @@ use crate::tuning::LOG_FLUSH_TIMEOUT;
 
 /// Why an output cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot write the log to {output}: {source}")]
+#[error("cannot write the log to {}: {source}", without_passwords(output))]
 pub struct LogError {
     output: String,
     source: io::Error,
@@ -61,13 +65,16 @@ impl Log {
         if options.is_json {
             log.event_format(json::JsonLines).finish().with(most).init();
         } else {
-            log.finish().with(most).init();
+            let fields = debug_fn(write_field).delimited(" ");
+            log.fmt_fields(fields).finish().with(most).init();
         }
         std::panic::set_hook(Box::new(|panic| {
+            tracing::error!("{panic}");
             let trace = Backtrace::capture();
-            match trace.status() {
-                BacktraceStatus::Captured => tracing::error!("{panic}\n{trace}"),
-                _ => tracing::error!("{panic}"),
+            if trace.status() == BacktraceStatus::Captured {
+                for line in trace.to_string().lines() {
+                    tracing::error!("{line}");
+                }
             }
         }));
         Ok(Self(outputs))
@@ -80,6 +87,15 @@ impl Log {
         let is_device = |it: &Output| matches!(it, Output::File(path) if path.starts_with("/dev"));
         options.outputs.retain(|it| !is_device(it));
         start_outputs(&options).map(drop)
+    }
+}
+
+/// Writes the message of an event, or another field as `name=value`.
+fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> fmt::Result {
+    let text = printable(without_passwords(&format!("{value:?}")));
+    match field.name() {
+        "message" => writer.write_str(&text),
+        name => write!(writer, "{name}={text}"),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use hyper::{Method, Request, StatusCode};
 use serde::Deserialize;
+use varve_client::display::addresses_without_passwords;
 use varve_protocol::{Member, MemberAddRequest, MemberUpdateRequest, WireError};
 use varve_raft::{Change, parse_urls};
 use varve_types::ApiError;
@@ -103,7 +104,7 @@ async fn urls_of(service: &Service, request: Request<Incoming>) -> Result<Vec<St
         return Err(bad("no valid URLs given".to_owned()));
     }
     for url in &urls.peer_urls {
-        parse_urls(url).map_err(|error| bad(error.to_string()))?;
+        parse_urls(&addresses_without_passwords(url)).map_err(|error| bad(error.to_string()))?;
     }
     Ok(urls.peer_urls)
 }
