@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
-use varve_client::tls::{ClientTls, Connector, Stream, TlsFiles};
+use varve_client::tls::{ClientTls, Connector, Stream};
 use varve_harness::Error;
 use varve_harness::http::{authority, dial};
+use varve_migrate::connection::ConnectionFlags;
 
 /// The folder with the [`Certificates`] of the cluster that this program started last.
 static OWN_FOLDER: Mutex<Option<PathBuf>> = Mutex::new(None);
@@ -61,20 +62,17 @@ pub(super) async fn open(endpoint: &str, protocol: Option<&str>) -> Result<Strea
         return Ok(Stream::Plain(socket));
     }
     let own = OWN_FOLDER.lock().clone();
-    let file = |name| match &own {
-        Some(folder) => Some(folder.join(name)),
-        None => std::env::var_os(format!("VARVECTL_{name}")).map(PathBuf::from),
-    };
-    let files = TlsFiles {
-        ca: file("CACERT"),
+    let file = |name| own.as_ref().map(|folder| folder.join(name));
+    let flags = ConnectionFlags {
+        cacert: file("CACERT"),
         cert: file("CERT"),
         key: file("KEY"),
-        ..TlsFiles::default()
+        ..ConnectionFlags::default()
     };
+    let flags = flags.with_variables().map_err(|error| error.to_string())?;
     let connector = Connector::new(ClientTls {
-        files,
         protocols: Vec::from_iter(protocol.map(Vec::from)),
-        ..ClientTls::default()
+        ..flags.tls(&[endpoint.to_owned()]).unwrap_or_default()
     });
     let connector = connector.map_err(|error| error.to_string())?;
     let host = authority(endpoint).rsplit_once(':');

@@ -4,13 +4,14 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{ArgGroup, Args, Parser, Subcommand};
-use varve_client::tls::{ClientTls, Connector, TlsFiles};
-use varve_client::{ClientConfig, Credentials};
+use clap::{Args, Parser, Subcommand};
+use varve_client::{ClientConfig, display, url_list};
 use varve_engine::backend;
 use varve_types::counted;
 
+use crate::connection::{ConnectionFlags, SettingsError, no_prompt, text_or_variable};
 use crate::etcd::members::Member;
+use crate::flags::safe_error;
 use crate::new_member::NewMember;
 use crate::output::Target;
 use crate::{Export, Exported, Import, Imported, MigrateError, Source};
@@ -31,7 +32,7 @@ enum MigrateCommand {
     /// Creates a data directory from the data of etcd 3.4 to 3.6
     Import(ImportArgs),
     /// Writes a snapshot for `etcdutl snapshot restore`
-    Export(ExportArgs),
+    Export(Box<ExportArgs>),
 }
 
 #[derive(Debug, Args)]
@@ -70,13 +71,12 @@ struct ImportArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("source").required(true).args(["from", "endpoints"]))]
 struct ExportArgs {
     /// Data directory of a stopped node, or a snapshot that `varvectl snapshot save` wrote
     #[arg(long, value_name = "PATH")]
     from: Option<PathBuf>,
     /// Address of a running node
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", conflicts_with = "from")]
     endpoints: Option<String>,
     /// File or pipe to write
     #[arg(long, value_name = "FILE")]
@@ -87,18 +87,8 @@ struct ExportArgs {
     /// Shared library of the stopped node's storage engine, if it has one
     #[arg(long, value_name = "PATH", conflicts_with = "endpoints")]
     engine: Option<PathBuf>,
-    /// User of the running node, as NAME:PASSWORD
-    #[arg(long, env = "VARVECTL_USER", hide_env_values = true)]
-    user: Option<String>,
-    /// Authorities that sign the node's certificate
-    #[arg(long, value_name = "FILE")]
-    cacert: Option<PathBuf>,
-    /// Certificate for the node
-    #[arg(long, value_name = "FILE")]
-    cert: Option<PathBuf>,
-    /// Key of the certificate
-    #[arg(long, value_name = "FILE")]
-    key: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "The connection to a running node")]
+    connection: ConnectionFlags,
 }
 
 /// Runs the command in `arguments`, which do not include the program's name. Returns `None` if they
@@ -112,6 +102,7 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
     let command = match MigrateCli::try_parse_from(arguments) {
         Ok(cli) => cli.command,
         Err(error) => {
+            let error = safe_error(error);
             // Nothing can be done if the terminal is gone.
             let _ = error.print();
             return Some(ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(1)));
@@ -124,11 +115,12 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
         MigrateCommand::Import(args) => import(args),
         MigrateCommand::Export(args) => {
             to_stderr = matches!(Target::of(&args.to), Ok(Target::Stream(_)));
-            export(args)
+            export(*args)
         }
     };
     Some(match outcome {
         Ok(text) => {
+            let text = display::message(&text);
             if to_stderr {
                 eprint!("{text}");
             } else {
@@ -137,7 +129,7 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            eprintln!("varve: {error}");
+            eprintln!("varve: {}", display::message(&error.to_string()));
             ExitCode::FAILURE
         }
     })
@@ -217,26 +209,16 @@ fn export(args: ExportArgs) -> Result<String, MigrateError> {
     if let Some(library) = &args.engine {
         backend::load_library(library)?;
     }
-    let source = match (args.from, args.endpoints) {
+    let source = match (args.from, text_or_variable(args.endpoints, "ENDPOINTS")) {
         (Some(path), _) => Source::Path {
             path,
             wal_dir: args.wal_dir,
         },
-        (None, endpoint) => {
-            // Every member has all data, so one endpoint suffices.
-            let listed = varve_client::url_list::split(&endpoint.unwrap_or_default());
-            let endpoint = listed.into_iter().next().unwrap_or_default();
-            let files = TlsFiles {
-                cert: args.cert,
-                key: args.key,
-                ca: args.cacert,
-                crl: None,
-            };
-            let config = client_config(&endpoint, files, args.user.as_deref())?;
-            Source::Node {
-                endpoint,
-                config: Box::new(config),
-            }
+        (None, Some(list)) => running_node(&list, args.connection)
+            .map_err(|error| MigrateError::Refused(error.to_string()))?,
+        (None, None) => {
+            let why = "name the data with --from, or a running node with --endpoints";
+            return Err(MigrateError::Refused(why.to_owned()));
         }
     };
     let to = args.to;
@@ -245,44 +227,26 @@ fn export(args: ExportArgs) -> Result<String, MigrateError> {
         revision,
         changes,
         bytes,
-        left_out,
+        ..
     } = export.run()?;
-    let note = match left_out {
-        0 => String::new(),
-        count => format!(
-            "note: {count} entries at the end of the log are left out, because this member did not \
-             know whether they were committed. Another member may have more.\n"
-        ),
-    };
     Ok(format!(
-        "{note}exported {} up to revision {revision} to {} ({bytes} bytes)\n",
+        "exported {} up to revision {revision} to {} ({bytes} bytes)\n",
         counted(changes, "change"),
         export.to.display()
     ))
 }
 
-fn client_config(
-    endpoint: &str,
-    files: TlsFiles,
-    user: Option<&str>,
-) -> Result<ClientConfig, MigrateError> {
-    let refused = |error: String| MigrateError::Refused(error);
-    let tls = if endpoint.starts_with("https://") || files != TlsFiles::default() {
-        let tls = ClientTls {
-            files,
-            ..ClientTls::default()
-        };
-        Some(Connector::new(tls).map_err(|error| refused(error.to_string()))?)
-    } else {
-        None
-    };
-    let credentials = user.map(|user| match user.split_once(':') {
-        Some((name, password)) => Ok(Credentials::new(name, password.to_owned())),
-        None => Err(refused("--user: expected NAME:PASSWORD".to_owned())),
-    });
-    Ok(ClientConfig {
-        tls,
-        credentials: credentials.transpose()?,
+/// Returns the first node of a list of endpoints. One suffices, because every member has all data.
+fn running_node(list: &str, flags: ConnectionFlags) -> Result<Source, SettingsError> {
+    let flags = flags.complete(list)?;
+    let endpoints = url_list::split(list);
+    let config = ClientConfig {
+        tls: flags.connector(&endpoints)?,
+        credentials: flags.credentials(no_prompt)?,
         ..ClientConfig::default()
+    };
+    Ok(Source::Node {
+        endpoint: endpoints.into_iter().next().unwrap_or_default(),
+        config: Box::new(config),
     })
 }

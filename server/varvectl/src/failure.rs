@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use varve_client::ClientError;
+use varve_migrate::connection::SettingsError;
 use varve_migrate::new_member::NewMemberError;
 use varve_raft::RaftError;
 use varve_types::ApiError;
@@ -116,6 +117,15 @@ impl CtlError {
 impl From<NewMemberError> for CtlError {
     fn from(error: NewMemberError) -> Self {
         failed(error)
+    }
+}
+
+impl From<SettingsError> for CtlError {
+    fn from(error: SettingsError) -> Self {
+        match error {
+            SettingsError::Variable { .. } => failed(error),
+            _ => Self::bad_args(error),
+        }
     }
 }
 

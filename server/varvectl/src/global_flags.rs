@@ -4,17 +4,17 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::Args;
+use varve_migrate::connection::ConnectionFlags;
 use varve_types::parse_duration;
 
 use crate::flags::GoFlag;
-use crate::tls::TlsFlags;
 
 /// Flags of every command. Missing ones are read from the environment.
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
     /// Client addresses of the nodes, or unix://PATH [default: 127.0.0.1:2379]
-    #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT")]
+    #[arg(long, global = true, value_name = "HOST:PORT")]
     pub(crate) endpoints: Option<Vec<String>>,
     /// Domain name to query for SRV records describing cluster endpoints
     #[arg(short, long, global = true, value_name = "DOMAIN")]
@@ -25,6 +25,9 @@ pub(crate) struct Global {
     /// Name server for SRV records, instead of those in /etc/resolv.conf
     #[arg(long, global = true, value_name = "IP:PORT")]
     pub(crate) discovery_dns: Option<SocketAddr>,
+    /// Accept insecure SRV records describing cluster endpoints [default: true]
+    #[arg(long, global = true, optional_switch())]
+    pub(crate) insecure_discovery: Option<bool>,
     /// Output format: fields, json, protobuf, simple or table [default: simple]
     #[arg(short, long, global = true, value_name = "FORMAT")]
     pub(crate) write_out: Option<String>,
@@ -44,16 +47,7 @@ pub(crate) struct Global {
     #[arg(long, global = true, value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) keepalive_timeout: Option<Duration>,
     #[command(flatten)]
-    pub(crate) tls: TlsFlags,
-    /// User name and optional password; prompts if the password is omitted
-    #[arg(long, global = true, value_name = "NAME[:PASSWORD]")]
-    pub(crate) user: Option<String>,
-    /// Password of the user, if --user does not include it
-    #[arg(long, global = true)]
-    pub(crate) password: Option<String>,
-    /// Token to authenticate with, instead of --user and --password
-    #[arg(long, global = true, value_name = "TOKEN")]
-    pub(crate) auth_jwt_token: Option<String>,
+    pub(crate) connection: ConnectionFlags,
     /// Maximum request size in bytes; 0 for the default of 512 MiB
     #[arg(long, global = true, value_name = "BYTES")]
     pub(crate) max_request_bytes: Option<usize>,

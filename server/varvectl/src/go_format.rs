@@ -60,15 +60,6 @@ pub(crate) fn parse_hex_id(text: &str) -> Result<u64, StrconvError> {
     u64::from_str_radix(text, 16).map_err(|_| StrconvError::Range("Uint", text.to_owned()))
 }
 
-/// Parses a boolean.
-pub(crate) fn parse_bool(text: &str) -> Result<bool, StrconvError> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(StrconvError::Syntax("Bool", text.to_owned())),
-    }
-}
-
 /// Formats bytes like Go's `%x`.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -271,7 +262,5 @@ mod tests {
             "strconv.ParseInt: parsing \"9223372036854775808\": value out of range"
         );
         assert_eq!(parse_int_radix("694d", 16), Ok(0x694d));
-        assert_eq!(parse_bool("T"), Ok(true));
-        assert!(parse_bool("yes").is_err());
     }
 }

@@ -27,8 +27,8 @@ mod printer;
 mod reference;
 mod restore;
 mod settings;
+mod srv;
 mod time;
-mod tls;
 mod tuning;
 mod txn_parser;
 mod usage;
@@ -38,6 +38,7 @@ mod words;
 use std::ffi::OsString;
 
 use clap::{Command, CommandFactory, FromArgMatches};
+use varve_migrate::flags::safe_error;
 
 use crate::called::Called;
 use crate::cli::CtlCli;
@@ -82,7 +83,7 @@ fn start<C: FromArgMatches>(
         Ok(cli) => cli,
         Err(error) => match missing::refusal(&error, arguments) {
             Some(refusal) => return Err(failed(refusal)),
-            None => return usage::explain(&error),
+            None => return usage::explain(&safe_error(error)),
         },
     };
     let runtime = tokio::runtime::Builder::new_current_thread()

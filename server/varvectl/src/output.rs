@@ -2,12 +2,14 @@
 
 use std::io::{ErrorKind, Write};
 
+use varve_client::display::message;
+
 use crate::failure::{CtlError, CtlResult, EXIT_IO};
 
 /// The exit code that a shell reports for a program killed by SIGPIPE.
 const EXIT_SIGPIPE: i32 = 128 + 13;
 
-/// Writes to standard output. If the reader has closed it, as `head` does, the program exits
+/// Writes bytes to standard output as they are. If the reader has closed it, as `head` does, the program exits
 /// silently.
 pub(crate) fn to_stdout(bytes: &[u8]) -> CtlResult {
     let mut stdout = std::io::stdout().lock();
@@ -21,15 +23,20 @@ pub(crate) fn to_stdout(bytes: &[u8]) -> CtlResult {
     }
 }
 
-/// Writes a line to standard error and ignores failures.
-pub(crate) fn to_stderr(line: &str) {
-    let mut stderr = std::io::stderr().lock();
-    let _ = writeln!(stderr, "{line}");
+/// Writes text for people to standard output, without control characters and passwords.
+pub(crate) fn show(text: &str) -> CtlResult {
+    to_stdout(message(text).as_bytes())
 }
 
-/// Formats a line for [`to_stdout`], and returns its result.
+/// Writes a line to standard error, without control characters and passwords. Ignores failures.
+pub(crate) fn to_stderr(line: &str) {
+    let mut stderr = std::io::stderr().lock();
+    let _ = writeln!(stderr, "{}", message(line));
+}
+
+/// Formats a line for [`show`], and returns its result.
 macro_rules! say {
-    ($($text:tt)+) => { $crate::output::to_stdout((format!($($text)+) + "\n").as_bytes()) };
+    ($($text:tt)+) => { $crate::output::show(&(format!($($text)+) + "\n")) };
 }
 
 /// Formats a line for [`to_stderr`].

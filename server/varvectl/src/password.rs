@@ -3,22 +3,13 @@
 use std::io;
 
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
-use varve_client::Credentials;
 
 use crate::failure::{CtlError, CtlResult, bail_args};
-use crate::output::to_stdout;
+use crate::output::{show, to_stdout};
 
-/// Returns the user that `--user` and `--password` name. Asks for a missing password.
-pub(crate) fn credentials(user: &str, password: Option<&str>) -> CtlResult<Option<Credentials>> {
-    let (name, password) = match (password, user.split_once(':')) {
-        _ if user.is_empty() => return Ok(None),
-        (Some(password), _) => (user, password.to_owned()),
-        (None, Some((name, password))) => (name, password.to_owned()),
-        (None, None) => (user, ask("Password: ")?),
-    };
-    // As in etcdctl, if the name or the password is missing, neither is sent.
-    let is_complete = !name.is_empty() && !password.is_empty();
-    Ok(is_complete.then(|| Credentials::new(name, password)))
+/// Asks for the password of the user that logs in.
+pub(crate) fn prompt() -> CtlResult<String> {
+    ask("Password: ")
 }
 
 /// Asks twice for the new password of a user.
@@ -46,7 +37,7 @@ pub(crate) fn read_line() -> CtlResult<String> {
 
 /// Prints `prompt` and reads a line. A terminal does not echo the input.
 pub(crate) fn ask(prompt: &str) -> CtlResult<String> {
-    to_stdout(prompt.as_bytes())?;
+    show(prompt)?;
     let input = io::stdin();
     // `tcgetattr` fails if the input is not a terminal. No signal handler is needed: if a signal
     // kills the program while echo is disabled, the shell enables echo again.

@@ -5,7 +5,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use varve_client::url_list;
 use varve_engine::backend;
+use varve_migrate::connection::{
+    ConnectionFlags, DEFAULT_ENDPOINT, SettingsError, text_or_variable,
+};
 use varve_migrate::in_place::EtcdDir;
 use varve_types::parse_duration;
 
@@ -19,7 +23,7 @@ pub(super) struct MoveCli {
     #[command(subcommand)]
     pub(super) command: MoveCommand,
     #[command(flatten, next_help_heading = "The connection to etcd")]
-    pub(super) access: Access,
+    pub(super) access: AccessArgs,
 }
 
 #[derive(Subcommand)]
@@ -60,35 +64,35 @@ pub(super) enum MoveCommand {
     Rehearse(RehearsalArgs),
 }
 
-#[derive(Args, Clone)]
+#[derive(Args)]
+pub(super) struct AccessArgs {
+    /// Client URLs of members, without a proxy before them [default: 127.0.0.1:2379]
+    #[arg(long, global = true, value_name = "URLS")]
+    endpoints: Option<String>,
+    #[command(flatten)]
+    flags: ConnectionFlags,
+}
+
+/// The settings of the connection to etcd.
+#[derive(Clone)]
 pub(super) struct Access {
-    /// Client URLs of members, without a proxy before them
-    #[arg(
-        long,
-        global = true,
-        env = "ETCDCTL_ENDPOINTS",
-        value_name = "URLS",
-        default_value = "127.0.0.1:2379"
-    )]
     pub(super) endpoints: String,
-    /// User with the role root, as NAME or NAME:PASSWORD
-    #[arg(long, global = true, env = "ETCDCTL_USER", hide_env_values = true)]
-    pub(super) user: Option<String>,
-    /// Password of the user
-    #[arg(long, global = true, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
-    pub(super) password: Option<String>,
-    /// Authorities that sign etcd's certificate
-    #[arg(long, global = true, env = "ETCDCTL_CACERT", value_name = "FILE")]
-    pub(super) cacert: Option<OsString>,
-    /// Certificate for etcd
-    #[arg(long, global = true, env = "ETCDCTL_CERT", value_name = "FILE")]
-    pub(super) cert: Option<OsString>,
-    /// Key of the certificate
-    #[arg(long, global = true, env = "ETCDCTL_KEY", value_name = "FILE")]
-    pub(super) key: Option<OsString>,
-    /// Accept any certificate of etcd, such as that of --auto-tls
-    #[arg(long, global = true, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY")]
-    pub(super) insecure_skip_tls_verify: bool,
+    /// The endpoints that the user gave. `endpoints` may have those of other members instead.
+    pub(super) given: Vec<String>,
+    pub(super) flags: ConnectionFlags,
+}
+
+impl AccessArgs {
+    /// Completes the flags from the environment.
+    pub(super) fn complete(self) -> Result<Access, SettingsError> {
+        let endpoints = text_or_variable(self.endpoints, "ENDPOINTS");
+        let endpoints = endpoints.as_deref().unwrap_or(DEFAULT_ENDPOINT);
+        Ok(Access {
+            endpoints: url_list::plain(endpoints),
+            given: url_list::split(endpoints),
+            flags: self.flags.complete(endpoints)?,
+        })
+    }
 }
 
 #[derive(Args)]

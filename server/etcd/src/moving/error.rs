@@ -78,7 +78,8 @@ macro_rules! refuse {
 /// which would abort the switch to Varve.
 macro_rules! say {
     ($($text:tt)+) => {{
-        let _ = std::io::Write::write_all(&mut std::io::stderr(), (format!($($text)+) + "\n").as_bytes());
+        let line = varve_client::display::message(&format!($($text)+)) + "\n";
+        let _ = std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes());
     }};
 }
 

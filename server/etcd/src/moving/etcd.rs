@@ -10,7 +10,7 @@ use prost::Message;
 use tokio::runtime::{Builder, Runtime};
 use varve::api::code;
 use varve_client::http::{HttpClient, Method, is_etcd, url_at};
-use varve_client::tls::{ClientTls, Connector, TlsFiles};
+use varve_client::tls::Connector;
 use varve_client::{Endpoint, socket, url_list};
 use varve_etcd_api::{
     AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, EmptyRequest,
@@ -18,13 +18,14 @@ use varve_etcd_api::{
     MemberListRequest, MemberListResponse, RangeRequest, RangeResponse, RoleListResponse,
     SnapshotResponse, StatusResponse, UserListResponse,
 };
+use varve_migrate::connection::{SettingsError, may_log_in_at, no_prompt, url_of};
 use varve_migrate::in_place::{EtcdIdentity, Leases};
 use varve_migrate::output::Output;
 use varve_migrate::paced::Paced;
 use varve_migrate::progress;
 use varve_types::ApiError;
 
-use super::arguments::{Access, given_path};
+use super::arguments::Access;
 use super::error::{MoveError, Result, refuse};
 use super::grpc::{Channel, ReplyStream, soon};
 use crate::tuning::ETCD_CALL_TIMEOUT;
@@ -46,6 +47,12 @@ pub(super) struct Etcd {
     pub(super) runtime: Runtime,
 }
 
+impl From<SettingsError> for MoveError {
+    fn from(error: SettingsError) -> Self {
+        Self::Refused(error.to_string())
+    }
+}
+
 impl Access {
     /// Returns the same connection settings with further endpoints, which are tried last.
     pub(super) fn with(&self, urls: impl Iterator<Item = String>) -> Self {
@@ -64,49 +71,41 @@ impl Access {
         }
     }
 
-    fn login(&self) -> Result<Option<AuthenticateRequest>> {
-        let Some(user) = self.user.as_deref().filter(|user| !user.is_empty()) else {
-            return Ok(None);
-        };
-        let apart = self.password.as_deref().filter(|it| !it.is_empty());
-        let Some((name, password)) = apart.map(|it| (user, it)).or(user.split_once(':')) else {
-            refuse!("--user has no password: write NAME:PASSWORD, or set ETCDCTL_PASSWORD");
-        };
-        Ok(Some(AuthenticateRequest {
-            name: name.to_owned(),
-            password: password.to_owned(),
-        }))
+    /// Returns the request that logs in at `endpoint`, or else the given token.
+    fn login(&self, endpoint: &str) -> Result<(Option<AuthenticateRequest>, Option<String>)> {
+        if !may_log_in_at(endpoint, &self.given, self.flags.tls(&self.given).is_some()) {
+            return Ok((None, None));
+        }
+        if let Some(token) = self.flags.token() {
+            return Ok((None, Some(token.to_owned())));
+        }
+        let request = self.flags.credentials(no_prompt)?.map(|credentials| {
+            let (name, password) = credentials.login();
+            AuthenticateRequest {
+                name: name.to_owned(),
+                password: password.to_owned(),
+            }
+        });
+        Ok((request, None))
     }
 
     /// Returns a TLS connector for `protocol`, or `None` if the endpoint has no TLS.
     fn tls(&self, endpoint: &str, protocol: &str) -> Result<Option<Arc<Connector>>> {
-        let files = TlsFiles {
-            ca: given_path(&self.cacert),
-            cert: given_path(&self.cert),
-            key: given_path(&self.key),
-            crl: None,
+        let mut endpoints = self.given.clone();
+        endpoints.push(endpoint.to_owned());
+        let tls = self.flags.tls(&endpoints);
+        let Some(mut tls) = tls.filter(|_| socket::is_tls(&url_of(endpoint, true))) else {
+            return Ok(None);
         };
-        let is_implied = !endpoint.contains("://") && files != TlsFiles::default();
-        let tls = (socket::is_tls(endpoint) || is_implied).then(|| ClientTls {
-            files,
-            skip_verify: self.insecure_skip_tls_verify,
-            protocols: vec![protocol.into()],
-            ..ClientTls::default()
-        });
-        let connector = tls.map(Connector::new).transpose();
-        connector.map_err(|error| MoveError::Refused(error.to_string()))
+        tls.protocols = vec![protocol.into()];
+        Ok(Some(Connector::new(tls).map_err(SettingsError::Tls)?))
     }
 
     /// Fails if Varve answers at an endpoint. Varve's alarms must not be mistaken for etcd's.
     async fn expect_no_varve(&self, endpoint: &str) -> Result<()> {
         let mut http = HttpClient::new(ETCD_CALL_TIMEOUT);
         http.tls = self.tls(endpoint, "http/1.1")?;
-        let scheme = match &http.tls {
-            _ if endpoint.contains("://") => "",
-            Some(_) => "https://",
-            None => "http://",
-        };
-        let url = url_at(&format!("{scheme}{endpoint}"), "/metrics");
+        let url = url_at(&url_of(endpoint, http.tls.is_some()), "/metrics");
         let metrics = http.send(Method::GET, &url, "", String::new()).await;
         if metrics.ok().and_then(|metrics| is_etcd(&metrics)) == Some(false) {
             refuse!(
@@ -168,10 +167,11 @@ impl Etcd {
         if kind == Kind::Etcd {
             runtime.block_on(soon(access.expect_no_varve(text)))?;
         }
+        let (login, token) = access.login(text)?;
         let etcd = Self {
             channel,
-            login: access.login()?,
-            token: Mutex::default(),
+            login,
+            token: Mutex::new(token),
             runtime,
         };
         etcd.runtime.block_on(etcd.log_in())?;

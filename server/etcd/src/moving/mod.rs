@@ -34,6 +34,7 @@ mod undo;
 use std::process::ExitCode;
 
 use clap::Parser;
+use varve_migrate::flags::safe_error;
 
 use self::arguments::{MoveCli, MoveCommand};
 use self::error::{Result, say};
@@ -41,7 +42,8 @@ use self::signals::Replacer;
 
 /// Runs the command line of this process, whose first argument is `move`.
 pub(crate) fn main() -> ExitCode {
-    match run(MoveCli::parse_from(std::env::args_os().skip(1))) {
+    let cli = MoveCli::try_parse_from(std::env::args_os().skip(1));
+    match run(cli.unwrap_or_else(|error| safe_error(error).exit())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             say!("varve-etcd move: {error}");
@@ -51,7 +53,7 @@ pub(crate) fn main() -> ExitCode {
 }
 
 fn run(cli: MoveCli) -> Result<()> {
-    let access = cli.access;
+    let access = cli.access.complete()?;
     match cli.command {
         MoveCommand::Prepare(args) => prepare::run(&access, &args),
         MoveCommand::Check(host) => check::run(&access, &host, None),

@@ -5,7 +5,7 @@ use varve_client::{AuthChange, Client, ClientError};
 use varve_types::ClusterVersion;
 
 use crate::failure::{CtlError, CtlResult, bail};
-use crate::output::to_stdout;
+use crate::output;
 use crate::settings::Settings;
 
 /// Arguments of `cluster-version`.
@@ -119,5 +119,5 @@ async fn show(client: &Client, settings: &Settings) -> CtlResult {
         Ok(None) => "not held".to_owned(),
         Err(error) => format!("cannot tell whether it is held: {error}"),
     };
-    to_stdout(format!("cluster version {version}, {hold}\n{endpoints}").as_bytes())
+    output::show(&format!("cluster version {version}, {hold}\n{endpoints}"))
 }

@@ -2,7 +2,6 @@
 
 use std::time::Instant;
 
-use varve_client::socket::is_tls;
 use varve_client::{Answer, Client, ClientConfig, ClientError};
 use varve_types::ApiError;
 
@@ -69,11 +68,8 @@ pub(super) async fn asked_endpoints(cluster: bool, settings: &Settings) -> CtlRe
         let message = format!("failed to fetch endpoints from etcd cluster member list: {error}");
         failed(message)
     })?;
-    // If all configured endpoints use TLS, skip the members' URLs without TLS, so that no password
-    // is sent in plain text.
-    let needs_tls = settings.endpoints.iter().all(|url| is_tls(url));
     let urls = list.body.members.into_iter().flat_map(|m| m.client_urls);
-    Ok(urls.filter(|url| !needs_tls || is_tls(url)).collect())
+    Ok(urls.filter(|url| settings.may_log_in_at(url)).collect())
 }
 
 /// Asks one endpoint after the other and reports failures. Returns the last failure, if

@@ -15,7 +15,7 @@ mod endpoint;
 mod etcd_version;
 pub(crate) mod get;
 pub(crate) mod history;
-mod http;
+pub(crate) mod http;
 pub(crate) mod inspect;
 mod lease;
 mod load;
@@ -40,8 +40,8 @@ mod watch;
 mod watch_args;
 
 use varve_client::http::Method;
+use varve_migrate::connection::bundle::InstalledBundle;
 
-pub(crate) use self::bundle::InstalledBundle;
 use crate::cli::CtlCommand;
 use crate::failure::{CtlError, CtlResult};
 use crate::settings::Settings;

@@ -147,12 +147,8 @@ async fn revoke(args: &RevokeArgs, settings: &Settings) -> CtlResult {
     };
     let (key, range_end) = range_of(&args.keys, args.prefix, args.from_key)?;
     let what = if range_end.is_empty() { "key" } else { "range" };
-    let done = [
-        format!("Permission of {what} ").as_bytes(),
-        &range_text(given.as_bytes(), &range_end),
-        format!(" is revoked from role {role}\n").as_bytes(),
-    ]
-    .concat();
+    let range = range_text(given.as_bytes(), &range_end);
+    let done = format!("Permission of {what} {range} is revoked from role {role}\n");
     let revoked = AuthChange::RevokePermission {
         role: role.clone(),
         key,

@@ -3,6 +3,7 @@
 //! The command connects to peer ports, so it needs a member's credentials, not a user's.
 
 use serde::Deserialize;
+use varve_client::display::printable;
 use varve_client::http::Method;
 
 use super::http;
@@ -60,7 +61,10 @@ pub(super) async fn run(args: &MemberKeepArgs, settings: &Settings) -> CtlResult
     }
     for member in leaving {
         retire(member, settings).await?;
-        say!("Member {} leaves when it is stopped", member.name)?;
+        say!(
+            "Member {} leaves when it is stopped",
+            printable(&member.name)
+        )?;
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 
 use clap::{Args, Subcommand};
 use varve_client::AuthChange;
+use varve_client::display::printable;
 
 use super::auth::{Names, change, one};
 use crate::failure::{CtlResult, bail_args};
@@ -151,7 +152,7 @@ async fn get(args: &UserGetArgs, settings: &Settings) -> CtlResult {
     if !args.detail {
         return to_stdout(&printer.user(&name, &roles)?);
     }
-    say!("User: {name}")?;
+    say!("User: {}", printable(&name))?;
     for role in &roles.body.names {
         let permissions = client.role(role).await?;
         to_stdout(b"\n")?;

@@ -4,12 +4,12 @@ use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use clap::Parser;
+use varve_migrate::connection::variable;
 use varve_protocol::WatchRequest;
 
 use super::selection::prefix_range;
 use crate::arguments::WatchTarget;
 use crate::go_format::quote;
-use crate::settings::variable;
 
 /// Why the arguments of a watch are invalid.
 #[derive(Debug, thiserror::Error)]

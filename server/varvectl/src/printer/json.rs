@@ -3,6 +3,7 @@
 
 use serde::ser::Serialize;
 use varve_client::Answer;
+use varve_client::display::printable;
 use varve_etcd_api::json::{self, GoFormatter, Object, Style};
 use varve_etcd_api::{self as etcd, Body, Field};
 use varve_protocol::{
@@ -18,14 +19,14 @@ use crate::time::format_time;
 fn object(fields: impl FnOnce(&mut Object<'_>)) -> Vec<u8> {
     let mut out = Vec::new();
     json::object(Style::Go, &mut out, fields);
-    ended(out)
+    ended(printable(out))
 }
 
 /// Returns one line of JSON with an array of objects.
 fn objects<T>(list: &[T], fields: impl Fn(&T, &mut Object<'_>)) -> Vec<u8> {
     let mut out = Vec::new();
     append_objects(list, &mut out, fields);
-    ended(out)
+    ended(printable(out))
 }
 
 fn append_objects<T>(list: &[T], out: &mut Vec<u8>, fields: impl Fn(&T, &mut Object<'_>)) {
@@ -36,7 +37,7 @@ fn append_objects<T>(list: &[T], out: &mut Vec<u8>, fields: impl Fn(&T, &mut Obj
 
 /// Returns one line of JSON with a message of etcd's API.
 pub(super) fn message(message: &impl Body) -> Vec<u8> {
-    ended(json::to_vec(message, Style::Go))
+    ended(printable(json::to_vec(message, Style::Go)))
 }
 
 /// Formats a reply about leases. etcdctl prints the fields of the header at the same level as the
@@ -196,5 +197,5 @@ pub(super) fn line(value: &impl Serialize) -> Vec<u8> {
     let mut serializer = serde_json::Serializer::with_formatter(&mut out, GoFormatter);
     // Writing to memory cannot fail.
     let _ = value.serialize(&mut serializer);
-    ended(out)
+    ended(printable(out))
 }

@@ -8,6 +8,7 @@ mod simple;
 mod table;
 
 use varve_client::Answer;
+use varve_client::display::printable;
 use varve_etcd_api::{self as etcd, Body};
 use varve_protocol::{
     AuthStatusResponse, Empty, HashKvResponse, KeyVersion, LeaseKeepAliveResponse,
@@ -390,10 +391,10 @@ impl Printer {
         })
     }
 
-    /// Formats a reply that has only a header. The simple format is `text`.
+    /// Formats a reply that has only a header. The simple format is the line `text`.
     pub(crate) fn done(&self, header: &ResponseHeader, text: impl Into<Vec<u8>>) -> Printed {
         Ok(match self.format {
-            Format::Simple { .. } => text.into(),
+            Format::Simple { .. } => ended(printable(text.into().trim_ascii_end())),
             Format::Json => self.message(&etcd::EmptyResponse::new(header, Empty)),
             Format::Fields => self.fields().of(header, FieldLines::header),
             Format::Table => return Err(self.unsupported()),
@@ -447,7 +448,8 @@ impl Printer {
     /// Formats the roles of a user.
     pub(crate) fn user(&self, name: &str, answer: &Answer<NamesResponse>) -> Printed {
         let roles = answer.body.names.iter().map(|role| format!(" {role}"));
-        let text = format!("User: {name}\nRoles:{}\n", roles.collect::<String>());
+        let roles = printable(roles.collect::<String>());
+        let text = format!("User: {}\nRoles:{roles}\n", printable(name));
         self.plain(answer, etcd::RoleListResponse::new, text)
     }
 

@@ -1,6 +1,7 @@
 //! The `simple` format: keys and values without decoration, one per line.
 
 use varve_client::Answer;
+use varve_client::display::printable;
 use varve_protocol::{
     KeyVersion, LeaseListResponse, LeaseTimeToLiveResponse, MemberAddResponse, NamesResponse,
     RoleResponse, SpaceLine,
@@ -10,6 +11,7 @@ use varve_types::{
     RangeResponse, ResponseOp, TxnResponse,
 };
 
+use super::table::text;
 use super::{Health, WatchNews, ended, kind_of};
 use crate::called::Called;
 use crate::go_format::{hex_escaped, quote};
@@ -38,7 +40,7 @@ pub(super) fn lease_time_to_live(lease: &LeaseTimeToLiveResponse, keys: bool) ->
     let mut out = text.into_bytes();
     if keys {
         out.extend_from_slice(b", attached keys([");
-        out.extend_from_slice(&lease.keys.join(&b' '));
+        out.extend(printable(lease.keys.join(&b' ')).bytes());
         out.extend_from_slice(b"])");
     }
     ended(out)
@@ -51,20 +53,20 @@ pub(super) fn leases(list: &LeaseListResponse) -> Vec<u8> {
 }
 
 pub(super) fn names(list: &NamesResponse) -> Vec<u8> {
-    let lines = list.names.iter().map(|name| format!("{name}\n"));
+    let lines = list.names.iter().map(|name| printable(name) + "\n");
     lines.collect::<String>().into_bytes()
 }
 
 pub(super) fn role(name: &str, role: &RoleResponse) -> Vec<u8> {
-    let mut out = format!("Role {name}\n").into_bytes();
+    let mut out = format!("Role {}\n", printable(name)).into_bytes();
     for (heading, other) in [("KV Read:\n", Access::Write), ("KV Write:\n", Access::Read)] {
         out.extend_from_slice(heading.as_bytes());
         let listed = role.permissions.iter().filter(|one| one.access != other);
         for Permission { key, range_end, .. } in listed {
             out.push(b'\t');
-            out.extend(range_text(key, range_end));
+            out.extend(range_text(key, range_end).bytes());
             if !range_end.is_empty() && *range_end == KeyRange::prefix_end(key) {
-                out.extend([b" (prefix ", &key[..], b")"].concat());
+                out.extend(format!(" (prefix {})", printable(key)).bytes());
             }
             out.push(b'\n');
         }
@@ -73,11 +75,12 @@ pub(super) fn role(name: &str, role: &RoleResponse) -> Vec<u8> {
 }
 
 /// Formats a key or a range of keys.
-pub(crate) fn range_text(key: &[u8], range_end: &[u8]) -> Vec<u8> {
+pub(crate) fn range_text(key: &[u8], range_end: &[u8]) -> String {
+    let key = printable(key);
     match range_end {
-        b"" => key.to_vec(),
-        b"\0" => [b"[", key, b", <open ended>"].concat(),
-        end => [b"[", key, b", ", end, b")"].concat(),
+        b"" => key,
+        b"\0" => format!("[{key}, <open ended>"),
+        end => format!("[{key}, {})", printable(end)),
     }
 }
 
@@ -142,9 +145,8 @@ impl Simple {
     pub(super) fn space(&self, lines: &[SpaceLine]) -> Vec<u8> {
         let mut out = Vec::new();
         for line in lines {
-            self.bytes(&line.name, &mut out);
-            out.pop();
-            out.extend(format!(", {}, {}\n", line.keys, line.bytes).into_bytes());
+            let name = text(&line.name, self.hex);
+            out.extend(format!("{name}, {}, {}\n", line.keys, line.bytes).into_bytes());
         }
         out
     }
@@ -161,8 +163,8 @@ impl Simple {
                 out.push(b'\n');
                 continue;
             }
-            out.extend(format!(", {}, ", version.version).into_bytes());
-            self.bytes(&version.value, &mut out);
+            let value = text(&version.value, self.hex);
+            out.extend(format!(", {}, {value}\n", version.version).into_bytes());
         }
         out
     }

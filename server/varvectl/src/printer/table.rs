@@ -1,5 +1,6 @@
 //! The `table` format. The simple format uses the same rows.
 
+use varve_client::display::printable;
 use varve_protocol::{HashKvResponse, KeyVersion, MemberListResponse, SpaceLine, StatusResponse};
 
 use super::{At, Health, SnapshotStatus, Span, kind_of};
@@ -28,7 +29,7 @@ impl<'a, T> Columns<'a, T> {
     fn with<C: ToString>(mut self, heading: &'static str, cell: impl Fn(&'a T) -> C) -> Self {
         self.1.headings.push(heading);
         for (row, element) in self.1.rows.iter_mut().zip(self.0) {
-            row.push(cell(element).to_string());
+            row.push(printable(cell(element).to_string()));
         }
         self
     }
@@ -128,11 +129,12 @@ pub(super) fn history(versions: &[KeyVersion], hex: bool) -> TextTable {
         .done()
 }
 
-fn text(bytes: &[u8], hex: bool) -> String {
+/// Formats a key or a value for people.
+pub(super) fn text(bytes: &[u8], hex: bool) -> String {
     if hex {
         hex_escaped(bytes)
     } else {
-        String::from_utf8_lossy(bytes).into_owned()
+        printable(bytes)
     }
 }
 

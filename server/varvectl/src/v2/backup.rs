@@ -16,6 +16,7 @@ use super::session::V2Session;
 use crate::commands::snapshot::fetch;
 use crate::failure::{CtlResult, bail, failed};
 use crate::output::note;
+use crate::password::prompt;
 use crate::restore::{RestoreOptions, restore};
 
 /// Amount that `backup` adds to the store's revision in the copy, as `snapshot restore` does by default.
@@ -34,6 +35,7 @@ pub(super) async fn run(args: &BackupArgs, session: &V2Session) -> CtlResult {
         dial_timeout: session.global.timeout,
         command_timeout: session.global.total_timeout,
         tls: session.tls.clone(),
+        credentials: session.connection.credentials(prompt)?,
         ..ClientConfig::default()
     };
     let endpoints = session.endpoints().await?;

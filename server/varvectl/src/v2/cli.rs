@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use varve_migrate::connection::path;
 use varve_types::parse_duration;
 
 use crate::flags::GoFlag;
-use crate::tls::path;
 
 /// A command line client for the API of etcd 2.
 #[derive(Debug, Parser)]
@@ -49,7 +49,7 @@ pub(super) struct Global {
         value_name = "FORMAT"
     )]
     pub(super) output: String,
-    /// Addresses in the cluster [default: http://127.0.0.1:2379,http://127.0.0.1:4001]
+    /// Addresses in the cluster [default: 127.0.0.1:2379,127.0.0.1:4001]
     #[arg(short = 'C', long, global = true, visible_aliases = ["endpoint", "peers"],
           value_name = "URL,...")]
     pub(super) endpoints: Option<String>,

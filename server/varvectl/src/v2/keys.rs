@@ -9,7 +9,7 @@ use super::cli::{DirectoryArgs, ListArgs, OldCommand, UpdateArgs};
 use super::errors::{bad_args, server_error};
 use super::session::{V2Format, V2Session};
 use crate::failure::{CtlError, CtlResult, bail};
-use crate::output::{note, to_stdout};
+use crate::output::{note, show};
 
 /// Parameters of a request. An empty string stands for an absent parameter.
 type Parameters<'a> = Vec<(&'a str, String)>;
@@ -141,7 +141,7 @@ async fn list(args: &ListArgs, session: &V2Session) -> CtlResult {
         text = format!("{}\n", reply.node.key);
     }
     add_names(&reply.node, args.p, &mut text);
-    to_stdout(text.as_bytes())
+    show(&text)
 }
 
 /// Adds a line for each node below `node`, parents first.

@@ -1,13 +1,14 @@
 //! The command `member`.
 
 use varve_client::V2Error;
+use varve_client::display::printable;
 
 use super::cli::{KeyArgs, MemberCommand};
 use super::session::V2Session;
 use crate::called::Called;
 use crate::failure::{CtlError, CtlResult, EXIT_ERROR};
 use crate::go_format::quote;
-use crate::output::{note, say, to_stderr, to_stdout};
+use crate::output::{note, say, show, to_stderr};
 
 pub(super) async fn run(command: &MemberCommand, session: &V2Session) -> CtlResult {
     let done = async {
@@ -46,7 +47,7 @@ async fn list(args: &KeyArgs, session: &V2Session) -> CtlResult {
     for member in members {
         let id = &member.id;
         let peers = member.peer_urls.join(",");
-        text += &match member.name.as_str() {
+        text += &match printable(&member.name).as_str() {
             "" => format!("{id}[unstarted]: peerURLs={peers}\n"),
             name => format!(
                 "{id}: name={name} peerURLs={peers} clientURLs={} isLeader={}\n",
@@ -55,7 +56,7 @@ async fn list(args: &KeyArgs, session: &V2Session) -> CtlResult {
             ),
         };
     }
-    to_stdout(text.as_bytes())
+    show(&text)
 }
 
 async fn add(args: &KeyArgs, session: &V2Session) -> CtlResult {

@@ -17,12 +17,12 @@ use std::ffi::OsString;
 
 use clap::CommandFactory;
 use varve_client::http::{Method, url_at};
+use varve_migrate::connection::variable;
 
 use self::cli::{OldCli, OldCommand};
 use self::session::V2Session;
 use crate::commands::quorum;
 use crate::failure::CtlResult;
-use crate::settings::variable;
 
 /// Command names that both the v2 and the v3 API have. They mean v3 unless v2 is selected.
 const IN_BOTH: [&str; 7] = ["get", "watch", "member", "auth", "user", "role", "help"];

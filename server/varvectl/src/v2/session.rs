@@ -1,19 +1,24 @@
 //! The client and the output format that etcd 2's commands share.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use varve_client::http::HttpClient;
-use varve_client::tls::{Connector, TlsFiles};
-use varve_client::{SrvLookup, V2Client, V2Error, V2Response};
+use varve_client::tls::Connector;
+use varve_client::{V2Client, V2Error, V2Response, url_list};
+use varve_migrate::connection::{
+    ConnectionFlags, DEFAULT_ENDPOINT, path_or_variable, text_or_variable, url_of,
+};
 
 use super::cli::Global;
 use super::errors::{EXIT_BAD_ARGS, EXIT_BAD_CONNECTION, EXIT_SERVER_ERROR, failure};
+use crate::commands::http::logged_in;
 use crate::failure::{CtlError, CtlResult};
 use crate::output::{note, to_stderr, to_stdout};
-use crate::password::ask;
-use crate::settings::{is_secure, variable};
-use crate::tls::{TlsOptions, given};
+use crate::password::prompt;
+use crate::srv::{SrvFlags, SrvSearch};
+
+/// The second default endpoint of etcd 2.
+const OLD_DEFAULT_ENDPOINT: &str = "127.0.0.1:4001";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum V2Format {
@@ -28,6 +33,10 @@ pub(super) struct V2Session {
     pub(super) output: V2Format,
     /// The TLS connector for `https` endpoints. `None` trusts the system's certificate authorities.
     pub(super) tls: Option<Arc<Connector>>,
+    pub(super) connection: ConnectionFlags,
+    search: Option<SrvSearch>,
+    /// The endpoints, unless they come from DNS.
+    listed: Vec<String>,
 }
 
 impl V2Session {
@@ -41,25 +50,27 @@ impl V2Session {
                 return Err(CtlError::new(EXIT_BAD_ARGS, text));
             }
         };
-        let path = |flag: &Option<PathBuf>, name| {
-            let from_variable = || variable(name).map(PathBuf::from);
-            given(flag.clone()).or_else(from_variable)
+        let srv = SrvFlags {
+            domain: global.discovery_srv.clone(),
+            name: global.discovery_srv_name.clone(),
+            server: global.discovery_dns,
+            is_insecure: global.insecure_discovery,
         };
-        let files = TlsFiles {
-            cert: path(&global.cert_file, "CERT_FILE"),
-            key: path(&global.key_file, "KEY_FILE"),
-            ca: path(&global.ca_file, "CA_FILE"),
-            crl: None,
-        };
-        let options = TlsOptions {
-            files,
-            ..TlsOptions::default()
-        };
-        let tls = options.connector(&[])?;
+        let search = srv.search()?;
+        let list = text_of(&global.endpoints, &["ENDPOINTS", "ENDPOINT", "PEERS"]);
+        let mut listed = url_list::split(list.as_deref().unwrap_or(DEFAULT_ENDPOINT));
+        let mut connection = connection_flags(&global).with_variables()?;
+        if search.is_none() {
+            connection.use_bundle(&listed);
+        }
+        listed.extend(list.is_none().then(|| OLD_DEFAULT_ENDPOINT.to_owned()));
         Ok(Self {
             global,
             output,
-            tls,
+            tls: connection.connector(&listed)?,
+            connection,
+            search,
+            listed,
         })
     }
 
@@ -70,44 +81,18 @@ impl V2Session {
     }
 
     pub(super) async fn endpoints(&self) -> CtlResult<Vec<String>> {
-        if let Some(domain) = text_of(&self.global.discovery_srv, &["DISCOVERY_SRV"]) {
-            let name = text_of(&self.global.discovery_srv_name, &["DISCOVERY_SRV_NAME"]);
-            let lookup = SrvLookup {
-                server: self.global.discovery_dns,
-            };
-            let found = lookup
-                .endpoints(&domain, name.as_deref().unwrap_or_default())
-                .await;
-            let mut found = found.map_err(|error| CtlError::new(EXIT_BAD_ARGS, error))?;
-            if self.global.insecure_discovery == Some(false) {
-                found.retain(|endpoint| is_secure(endpoint));
-            }
-            return Ok(found);
+        if let Some(search) = &self.search {
+            let found = search.endpoints().await;
+            return found.map_err(|error| CtlError::new(EXIT_BAD_ARGS, error));
         }
-        let variables = ["ENDPOINTS", "ENDPOINT", "PEERS"];
-        let list = text_of(&self.global.endpoints, &variables);
-        let list = list.unwrap_or_else(|| "http://127.0.0.1:2379,http://127.0.0.1:4001".to_owned());
-        let urls = varve_client::url_list::split(&list).into_iter();
-        let urls = urls.map(|one| {
-            if one.contains("://") {
-                one
-            } else {
-                format!("http://{one}")
-            }
-        });
+        let urls = self.listed.iter().map(|it| url_of(it, self.tls.is_some()));
         Ok(urls.collect())
     }
 
     /// Creates a client for the given endpoints.
     pub(super) async fn client_without_sync(&self) -> CtlResult<V2Client> {
-        let mut http = self.http();
-        if let Some(user) = text_of(&self.global.username, &["USERNAME"]) {
-            let (name, password) = match user.split_once(':') {
-                Some((name, password)) => (name, password.to_owned()),
-                None => (&*user, ask("Password: ")?),
-            };
-            http = http.with_user(name, &password);
-        }
+        let user = self.connection.credentials(prompt)?;
+        let http = logged_in(self.http(), &self.connection, user.as_ref());
         Ok(V2Client::new(self.endpoints().await?, http))
     }
 
@@ -189,8 +174,24 @@ impl V2Session {
 /// Returns the flag's value. If the flag is unset or empty, returns the value of the first
 /// environment variable in `names` that is set.
 fn text_of(flag: &Option<String>, names: &[&str]) -> Option<String> {
-    let variables = || names.iter().find_map(|name| variable(name));
-    let from_variable = || Some(variables()?.to_string_lossy().into_owned());
     let given = flag.clone().filter(|text| !text.is_empty());
-    given.or_else(from_variable)
+    names
+        .iter()
+        .fold(given, |text, name| text_or_variable(text, name))
+}
+
+/// Returns the settings that have other names in etcd 2, from their flags and variables.
+fn connection_flags(global: &Global) -> ConnectionFlags {
+    let user = text_of(&global.username, &["USERNAME"]);
+    // An empty password or token keeps those of the environment from replacing the user's own.
+    let has_password = user.as_ref().is_some_and(|user| user.contains(':'));
+    ConnectionFlags {
+        cert: path_or_variable(global.cert_file.clone(), "CERT_FILE"),
+        key: path_or_variable(global.key_file.clone(), "KEY_FILE"),
+        cacert: path_or_variable(global.ca_file.clone(), "CA_FILE"),
+        password: has_password.then(String::new),
+        auth_jwt_token: user.is_some().then(String::new),
+        user,
+        ..ConnectionFlags::default()
+    }
 }

@@ -2,13 +2,14 @@
 
 use serde_json::{Value, json};
 use varve_client::V2Client;
+use varve_client::display::printable;
 use varve_client::http::Method;
 
 use super::cli::{AuthCommand, GrantArgs, KeyArgs, PathArgs, RoleCommand, UserCommand};
 use super::members::{no_arguments, reported};
 use super::session::V2Session;
 use crate::failure::CtlResult;
-use crate::output::{say, to_stdout};
+use crate::output::{say, show, to_stdout};
 use crate::password::ask;
 
 pub(super) async fn auth(command: &AuthCommand, session: &V2Session) -> CtlResult {
@@ -80,9 +81,9 @@ impl<'s> AuthEntries<'s> {
     async fn list(&self) -> CtlResult {
         let reply = self.send(&Method::GET, None, None).await?;
         let lines: String = names(&reply[self.list], self.field)
-            .map(|name| format!("{name}\n"))
+            .map(|name| printable(name) + "\n")
             .collect();
-        to_stdout(lines.as_bytes())
+        show(&lines)
     }
 
     /// Fails if a user or role with this name already exists.
@@ -200,10 +201,10 @@ pub(super) async fn role(command: &RoleCommand, session: &V2Session) -> CtlResul
             for (heading, access) in [("KV Read:\n", "read"), ("KV Write:\n", "write")] {
                 text += heading;
                 for path in names(&role["permissions"]["kv"][access], "") {
-                    text += &format!("\t{path}\n");
+                    text += &format!("\t{}\n", printable(path));
                 }
             }
-            to_stdout(text.as_bytes())
+            show(&text)
         }
         RoleCommand::Remove(args) => {
             let name = name(args)?;

@@ -11,8 +11,8 @@ use tokio::time::{sleep, timeout};
 use varve_client::http::{HttpClient, HttpError, HttpReply, Method};
 use varve_client::socket;
 use varve_client::tls::{ClientTls, Connector};
+use varve_migrate::connection::bundle::tls_files;
 
-use super::access::tls_files;
 use super::settings::{Place, client_url_beside};
 use super::{INSTALLED, MEMBER, UNIT};
 use crate::failure::{CtlResult, bail, failed};

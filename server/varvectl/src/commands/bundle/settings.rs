@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+pub(super) use varve_migrate::connection::bundle::{client_url_beside, host_in};
 use varve_migrate::service::{Variables, variables_in};
 
 use super::{AUTHORITY, INSTALLED, MEMBER};
@@ -25,16 +26,6 @@ pub(super) fn client_url(member: &Holder) -> String {
 
 pub(super) fn peer_url(member: &Holder) -> String {
     url(member, 2380)
-}
-
-/// Returns the client URL of the member with this peer URL.
-pub(super) fn client_url_beside(peer_url: &str) -> String {
-    format!("{}:2379", peer_url.trim_end_matches(":2380"))
-}
-
-pub(super) fn host_in(peer_url: &str) -> &str {
-    let address = peer_url.trim_start_matches("https://");
-    address.trim_end_matches(":2380").trim_matches(['[', ']'])
 }
 
 /// Returns the settings of `member`, which is one of `all`.

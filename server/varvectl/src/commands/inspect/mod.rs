@@ -10,10 +10,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
+use varve_client::display::printable;
 
 use crate::failure::{CtlError, CtlResult};
 use crate::go_format::{hex, quote};
-use crate::output::{say, to_stdout};
+use crate::output::{show, to_stdout};
 use crate::printer::Format;
 use crate::settings::Settings;
 
@@ -119,9 +120,9 @@ impl Out {
     /// Prints text, or the value as JSON.
     fn print(&self, simple: &str, json: impl FnOnce() -> Value) -> CtlResult {
         if self.json {
-            say!("{}", json())
+            to_stdout((printable(json().to_string()) + "\n").as_bytes())
         } else {
-            to_stdout(simple.as_bytes())
+            show(simple)
         }
     }
 }

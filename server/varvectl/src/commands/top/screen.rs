@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io::IsTerminal;
 
 use rustix::termios::tcgetwinsize;
+use varve_client::display::printable;
 
 use crate::failure::CtlResult;
 use crate::output::to_stdout;
@@ -22,18 +23,21 @@ pub(super) struct Screen {
 
 impl Screen {
     pub(super) fn line(&mut self, text: String) {
-        self.lines.push((false, text));
+        self.lines.push((false, printable(text)));
     }
 
     pub(super) fn heading(&mut self, text: &str) {
         self.lines.push((false, String::new()));
-        self.lines.push((true, text.to_owned()));
+        self.lines.push((true, printable(text)));
     }
 
     /// Adds a table whose first row has the headings. The first `left` columns and a last one
     /// without a heading are aligned to the left.
     pub(super) fn table(&mut self, left: usize, mut rows: Vec<Vec<String>>) {
-        rows.iter_mut().flatten().for_each(shorten);
+        for cell in rows.iter_mut().flatten() {
+            *cell = printable(&*cell);
+            shorten(cell);
+        }
         let width = |column: usize| {
             let cells = rows.iter().filter_map(|row| row.get(column));
             cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
@@ -74,8 +78,6 @@ impl Screen {
         let lines = std::mem::take(&mut self.lines);
         self.drawn = lines.len().min(rows - 1);
         for (is_heading, line) in lines.into_iter().take(self.drawn) {
-            // Keys could contain terminal escape sequences.
-            let line = line.replace(char::is_control, "\u{fffd}");
             let line: String = line.chars().take(columns).collect();
             out += &if is_heading && size.is_some() {
                 format!("\x1b[1m{line}\x1b[m\n")
@@ -126,8 +128,8 @@ mod tests {
         let mut screen = Screen::default();
         let row = |cells: [&str; 2]| cells.map(str::to_owned).to_vec();
         screen.table(1, vec![row(["NAME", "KEYS"]), row(["a\x1b[2J", "1000000"])]);
-        let lines = "\n\x1b[1mNAME     \x1b[m\na\u{fffd}[2J  10\n";
-        assert_eq!(screen.render(Some((9, 9))), lines);
+        let lines = "\n\x1b[1mNAME        \x1b[m\na\\x1b[2J  10\n";
+        assert_eq!(screen.render(Some((9, 12))), lines);
         screen.line("b".to_owned());
         assert_eq!(screen.render(Some((9, 9))), "\x1b[3A\x1b[Jb\n");
         screen.line("c".to_owned());
