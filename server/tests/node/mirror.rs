@@ -1,5 +1,6 @@
 //! `varvectl make-mirror` between two clusters of one node.
 
+use std::io::Read;
 use std::process::{Child, Stdio};
 
 use varve_client::{
@@ -7,7 +8,7 @@ use varve_client::{
 };
 use varve_types::RequestOp;
 
-use crate::common::{Cluster, PATIENCE, run_varvectl, varvectl};
+use crate::common::{Cluster, PATIENCE, all, run_varvectl, varvectl, wait_until};
 
 /// A running mirror. It is killed when it is dropped.
 struct Mirror(Child);
@@ -19,9 +20,19 @@ impl Mirror {
             .args(flags)
             .arg(destination.members[0].endpoint())
             .stdout(Stdio::null())
-            .stderr(Stdio::null())
+            .stderr(Stdio::piped())
             .spawn();
         Self(child.unwrap())
+    }
+
+    /// Waits until the mirror fails with an error that contains `reason`.
+    fn await_refusal(mut self, reason: &str) {
+        wait_until("the mirror exits", || self.0.try_wait().unwrap().is_some());
+        let mut errors = String::new();
+        let mut stderr = self.0.stderr.take().unwrap();
+        stderr.read_to_string(&mut errors).unwrap();
+        assert_eq!(self.0.wait().unwrap().code(), Some(1), "{errors}");
+        assert!(errors.contains(reason), "{errors}");
     }
 }
 
@@ -40,6 +51,38 @@ async fn put(client: &Client, key: &str, value: &str) {
 async fn delete(client: &Client, key: &str) {
     let request = DeleteRangeRequest::key(key.as_bytes());
     client.delete_range(&request).await.unwrap();
+}
+
+async fn compact(client: &Client) {
+    let revision = client.member_list(true).await.unwrap().header.revision;
+    let physical = true;
+    let request = CompactionRequest { revision, physical };
+    client.compact(&request).await.unwrap();
+}
+
+/// Returns the key and the value of the only marker.
+async fn marker(destination: &Client) -> (String, String) {
+    all(destination, "/_varve/mirror/").await.remove(0)
+}
+
+/// Restarts a node without its data. The same flags give it the same cluster id.
+fn empty(cluster: &mut Cluster) {
+    cluster.members[0].kill();
+    std::fs::remove_dir_all(&cluster.members[0].data_dir).unwrap();
+    cluster.spawn(0);
+    cluster.wait_healthy();
+}
+
+/// Returns a source with the keys `a` and `b`, a destination with their copies, and the mirror.
+async fn mirrored() -> (Cluster, Cluster, Mirror) {
+    let source = Cluster::start(1, &[]);
+    let destination = source.start_another(1, &[]);
+    put(&source.client(), "a", "old").await;
+    let mirror = Mirror::start(&source, &destination, &[]);
+    wait_for(&destination.client(), &["a=old"]).await;
+    put(&source.client(), "b", "old").await;
+    wait_for(&destination.client(), &["a=old", "b=old"]).await;
+    (source, destination, mirror)
 }
 
 /// Returns all keys and values as `key=value`, without the markers of mirrors.
@@ -92,10 +135,10 @@ async fn a_mirror_copies_changes_and_catches_up_on_deletions_after_a_restart() {
     drop(mirror);
     delete(&from, "/a/3").await;
     put(&from, "/a/5", "new").await;
-    let revision = from.member_list(true).await.unwrap().header.revision;
-    let physical = true;
-    let request = CompactionRequest { revision, physical };
-    from.compact(&request).await.unwrap();
+    compact(&from).await;
+    Mirror::start(&source, &destination, &flags).await_refusal("\"/copy/3\"");
+    assert_eq!(contents(&to).await, ["/copy/3=new", "/copy/4=new"]);
+    let flags = [&flags[..], &["--overwrite"]].concat();
     let _mirror = Mirror::start(&source, &destination, &flags);
     wait_for(&to, &["/copy/4=new", "/copy/5=new"]).await;
     put(&from, "/a/5", "newer").await;
@@ -148,4 +191,107 @@ async fn make_mirror_needs_the_overwrite_flag_to_delete_keys_that_the_source_lac
     assert_eq!(contents(&to).await, ["precious=1"]);
     let _mirror = Mirror::start(&source, &destination, &["--overwrite"]);
     wait_for(&to, &["a=1"]).await;
+}
+
+const OTHER_SOURCE: &str = "the source is not the one that this mirror has followed";
+
+#[tokio::test]
+async fn a_running_mirror_stops_if_its_source_comes_back_empty() {
+    let (mut source, destination, mirror) = mirrored().await;
+    empty(&mut source);
+    mirror.await_refusal(OTHER_SOURCE);
+    assert_eq!(contents(&destination.client()).await, ["a=old", "b=old"]);
+}
+
+#[tokio::test]
+async fn a_mirror_refuses_an_emptied_source_at_any_revision_until_its_marker_is_deleted() {
+    let (mut source, destination, mirror) = mirrored().await;
+    drop(mirror);
+    empty(&mut source);
+    let from = source.client();
+    let to = destination.client();
+    let start = || Mirror::start(&source, &destination, &["--overwrite"]);
+    start().await_refusal("revision has gone back");
+    for key in ["a", "b", "c", "c"] {
+        put(&from, key, "new").await;
+    }
+    start().await_refusal("other keys or values");
+    compact(&from).await;
+    start().await_refusal(OTHER_SOURCE);
+    assert_eq!(contents(&to).await, ["a=old", "b=old"]);
+    delete(&to, &marker(&to).await.0).await;
+    let _mirror = start();
+    wait_for(&to, &["a=new", "b=new", "c=new"]).await;
+}
+
+#[tokio::test]
+async fn a_mirror_refuses_another_cluster_with_the_same_keys() {
+    let (source, destination, mirror) = mirrored().await;
+    drop(mirror);
+    let foreign = source.start_another(1, &[]);
+    for key in ["a", "b"] {
+        put(&foreign.client(), key, "foreign").await;
+    }
+    Mirror::start(&foreign, &destination, &[]).await_refusal("another cluster id");
+    assert_eq!(contents(&destination.client()).await, ["a=old", "b=old"]);
+}
+
+#[tokio::test]
+async fn a_mirror_goes_on_after_a_restart_of_its_source() {
+    let (mut source, destination, _mirror) = mirrored().await;
+    let to = destination.client();
+    put(&source.client(), "a", "new").await;
+    delete(&source.client(), "b").await;
+    wait_for(&to, &["a=new"]).await;
+    source.members[0].kill();
+    source.spawn(0);
+    source.wait_healthy();
+    put(&source.client(), "c", "new").await;
+    wait_for(&to, &["a=new", "c=new"]).await;
+}
+
+#[tokio::test]
+async fn a_comparison_after_a_compaction_keeps_the_keys_of_the_destinations_clients() {
+    let (source, destination, mirror) = mirrored().await;
+    let to = destination.client();
+    put(&to, "own", "1").await;
+    drop(mirror);
+    for key in ["a", "b", "c"] {
+        put(&source.client(), key, "new").await;
+    }
+    compact(&source.client()).await;
+    let _mirror = Mirror::start(&source, &destination, &[]);
+    wait_for(&to, &["a=new", "b=new", "c=new", "own=1"]).await;
+}
+
+#[tokio::test]
+async fn a_position_without_a_digest_resumes_with_the_same_source_only() {
+    let (mut source, destination, mirror) = mirrored().await;
+    drop(mirror);
+    let to = destination.client();
+    let (key, _) = marker(&to).await;
+    put(&to, &key, "3").await;
+    put(&to, "own", "1").await;
+    delete(&source.client(), "a").await;
+    let mirror = Mirror::start(&source, &destination, &[]);
+    wait_for(&to, &["b=old", "own=1"]).await;
+    drop(mirror);
+    put(&to, &key, "4").await;
+    empty(&mut source);
+    for _ in 0..4 {
+        put(&source.client(), "b", "new").await;
+    }
+    Mirror::start(&source, &destination, &[]).await_refusal(OTHER_SOURCE);
+    assert_eq!(contents(&to).await, ["b=old", "own=1"]);
+}
+
+#[tokio::test]
+async fn a_mirror_from_a_revision_copies_no_older_key() {
+    let source = Cluster::start(1, &[]);
+    let destination = source.start_another(1, &[]);
+    for key in ["a", "b"] {
+        put(&source.client(), key, "1").await;
+    }
+    let _mirror = Mirror::start(&source, &destination, &["--rev=3"]);
+    wait_for(&destination.client(), &["b=1"]).await;
 }

@@ -4,6 +4,7 @@ use varve_client::{Client, DeleteRangeRequest, PutRequest, TxnRequest};
 use varve_types::{Compare, CompareTarget, RequestOp};
 
 use super::Stop;
+use super::position::Position;
 
 /// Maximum bytes of keys and values in a transaction, unless one pair alone has more. Nodes accept 1.5 MiB by
 /// default.
@@ -29,54 +30,57 @@ impl KeyUpdate {
     }
 }
 
-/// The source revision that the destination has reached. It is stored at the destination.
+/// The key at the destination that holds the mirror's [`Position`].
 #[derive(Debug)]
 pub(super) struct Marker {
-    key: Vec<u8>,
-    /// The source cluster's revision up to which changes have been mirrored. It is 0 during the initial copy,
-    /// and `None` if the destination has no progress marker key yet.
-    pub(super) reached: Option<i64>,
+    pub(super) key: Vec<u8>,
+    /// `None` if the destination has no such key yet.
+    pub(super) position: Option<Position>,
     /// The mod revision of the progress marker key at the destination, or 0 if it is missing. Each
     /// transaction compares it, to detect another mirror's writes.
-    mod_revision: i64,
+    pub(super) mod_revision: i64,
 }
 
 impl Marker {
     pub(super) async fn read(destination: &Client, key: Vec<u8>) -> Result<Self, Stop> {
         let found = destination.get(&key).await?;
-        let reached = found.as_ref().map(|kv| {
-            // If the progress marker is unreadable, the mirror compares source and destination in
-            // full.
-            let text = std::str::from_utf8(&kv.value).unwrap_or_default();
-            text.parse().unwrap_or(0)
-        });
+        // If the position is unreadable, the mirror starts over with a first copy.
+        let position = (found.as_ref()).map(|kv| Position::parse(&kv.value).unwrap_or_default());
         Ok(Self {
             key,
-            reached,
+            position,
             mod_revision: found.map_or(0, |kv| kv.mod_revision),
         })
     }
 
-    /// Writes the progress marker if the source revision has changed.
+    /// Writes the position if it has changed.
     pub(super) async fn move_to(
         &mut self,
         destination: &Client,
-        revision: i64,
+        position: Position,
     ) -> Result<(), Stop> {
-        self.write(destination, &[], Some(revision)).await
+        self.write(destination, &[], position).await
+    }
+
+    /// Returns the position for a transaction that does not complete a revision.
+    fn partial(&self) -> Position {
+        Position {
+            is_partial: true,
+            ..self.position.unwrap_or_default()
+        }
     }
 
     async fn write(
         &mut self,
         destination: &Client,
         changes: &[KeyUpdate],
-        reached: Option<i64>,
+        reached: Position,
     ) -> Result<(), Stop> {
-        let reached = reached.filter(|revision| self.reached != Some(*revision));
+        let reached = (self.position != Some(reached)).then_some(reached);
         if changes.is_empty() && reached.is_none() {
             return Ok(());
         }
-        let text = reached.map(|revision| revision.to_string());
+        let text = reached.map(|position| position.to_string());
         let marker = text
             .as_ref()
             .map(|text| RequestOp::Put(PutRequest::new(&self.key, text.as_bytes())));
@@ -92,7 +96,7 @@ impl Marker {
             return Err(Stop::Overtaken);
         }
         if reached.is_some() {
-            self.reached = reached;
+            self.position = reached;
             self.mod_revision = answer.header.revision;
         }
         Ok(())
@@ -144,15 +148,18 @@ impl MirrorBatch {
         &mut self,
         destination: &Client,
         marker: &mut Marker,
-        reached: Option<i64>,
+        reached: Option<Position>,
     ) -> Result<u64, Stop> {
         let changes = std::mem::take(&mut self.changes);
         let bytes = std::mem::take(&mut self.bytes);
+        let partial = marker.partial();
+        let reached = reached.unwrap_or(partial);
         if bytes > MAX_BYTES {
             // Advance the progress marker in a separate transaction. Together with the marker, a
             // value of the maximum size would exceed the request size limit.
-            marker.write(destination, &changes, None).await?;
-            marker.write(destination, &[], reached).await?;
+            marker.move_to(destination, partial).await?;
+            marker.write(destination, &changes, partial).await?;
+            marker.move_to(destination, reached).await?;
         } else {
             marker.write(destination, &changes, reached).await?;
         }

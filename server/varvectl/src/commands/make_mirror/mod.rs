@@ -1,13 +1,21 @@
 //! `make-mirror`: keeps the keys under a prefix equal in another cluster.
 //!
-//! The destination holds a marker with the source revision that it has reached. Every transaction
+//! The destination holds a marker with the [`position`] that it has reached. Every transaction
 //! that writes to the destination checks the marker, and most of them advance it. So a mirror
 //! resumes after an interruption without missing deletions, and two mirrors with the same
 //! destination cannot overwrite each other's newer data. If the marker's revision has been
-//! compacted, [`differences`] compares both sides and the mirror writes only the keys that differ.
+//! compacted, the mirror compares both sides and writes only the keys that differ.
+//!
+//! Invariants:
+//! - Each connection to the source begins with a check that it is the source in the marker
+//!   ([`resume`]). Its cluster id does not prove that, because the same flags give the same id.
+//! - Without `--overwrite`, the mirror deletes a key only for an event of the source.
 
 mod batch;
-mod differences;
+mod pairs;
+mod position;
+mod resume;
+mod survey;
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -15,20 +23,19 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use tokio::time::{Instant, interval_at, sleep};
-use varve_client::tls::TlsFiles;
 use varve_client::{Backoff, Client, ClientConfig, ClientError, RangeRequest, WatchRequest};
-use varve_types::EventKind;
+use varve_migrate::connection::ConnectionFlags;
+use varve_types::{Event, EventKind};
 
 use self::batch::{KeyUpdate, Marker, MirrorBatch};
-use self::differences::Differences;
+use self::position::{Digest, Position};
 use super::selection::prefix_range;
 use crate::failure::{CtlError, CtlResult, bail_args, failed};
 use crate::flags::{GoFlag, switches};
-use crate::go_format::{parse_int, quote};
+use crate::go_format::parse_int;
 use crate::output::{note, say, to_stderr};
-use crate::password::credentials;
+use crate::password::prompt;
 use crate::settings::Settings;
-use crate::tls::TlsOptions;
 use crate::tuning::{MIRROR_BACKOFF_MAX, MIRROR_BACKOFF_MIN, MIRROR_REPORT_INTERVAL};
 
 /// Key prefix of the markers that record a mirror's progress. They are never mirrored.
@@ -41,8 +48,8 @@ switches! {
         no_dest_prefix,
         /// Skip certificate verification at the destination (use it only for testing)
         dest_insecure_skip_tls_verify,
-        /// Delete keys under the destination prefix that the source does not have, even if no
-        /// mirror wrote them
+        /// When both sides are compared, delete the keys under the destination prefix that the source
+        /// does not have
         overwrite,
     } {
         /// Key-value prefix to mirror
@@ -82,17 +89,17 @@ switches! {
 }
 
 impl MirrorArgs {
-    fn dest_tls(&self) -> TlsOptions {
-        TlsOptions {
-            files: TlsFiles {
-                cert: self.dest_cert.clone(),
-                key: self.dest_key.clone(),
-                ca: self.dest_cacert.clone(),
-                crl: None,
-            },
-            is_required: !self.dest_insecure_transport,
-            skip_verify: self.dest_insecure_skip_tls_verify,
-            server_name: None,
+    /// Returns the destination's settings. The source's flags and variables do not apply to it.
+    fn dest_connection(&self) -> ConnectionFlags {
+        ConnectionFlags {
+            cert: self.dest_cert.clone(),
+            key: self.dest_key.clone(),
+            cacert: self.dest_cacert.clone(),
+            insecure_transport: Some(self.dest_insecure_transport),
+            insecure_skip_tls_verify: Some(self.dest_insecure_skip_tls_verify),
+            user: Some(self.dest_user.clone()),
+            password: self.dest_password.clone(),
+            ..ConnectionFlags::default()
         }
     }
 }
@@ -110,9 +117,10 @@ pub(super) async fn run(args: &MirrorArgs, settings: &Settings) -> CtlResult {
         bail_args!("--max-txn-ops must be at least 2: one for a key, one for the mirror's marker");
     }
     let destination = varve_client::url_list::split(destination);
+    let connection = args.dest_connection();
     let config = ClientConfig {
-        tls: args.dest_tls().connector(&destination)?,
-        credentials: credentials(&args.dest_user, args.dest_password.as_deref())?,
+        tls: connection.connector(&destination)?,
+        credentials: connection.credentials(prompt)?,
         ..settings.config()?
     };
     let destination = Client::new(&destination, config);
@@ -126,6 +134,8 @@ pub(super) async fn run(args: &MirrorArgs, settings: &Settings) -> CtlResult {
         },
         from,
         max_ops: usize::try_from(args.max_txn_ops).unwrap_or(usize::MAX),
+        overwrites: args.overwrite,
+        first_revision: args.rev.max(1),
         written: 0,
         counts: interval_at(
             Instant::now() + MIRROR_REPORT_INTERVAL,
@@ -133,23 +143,28 @@ pub(super) async fn run(args: &MirrorArgs, settings: &Settings) -> CtlResult {
         ),
         has_started: false,
     };
+    keep_running(&mut mirror).await
+}
+
+/// Runs the mirror again after each failure that may pass.
+async fn keep_running(mirror: &mut Mirror) -> CtlResult {
     let mut backoff = Backoff::new(MIRROR_BACKOFF_MIN, MIRROR_BACKOFF_MAX);
     loop {
         let written = mirror.written;
-        let Err(stop) = mirror.run(args).await;
+        let started = Instant::now();
+        let Err(stop) = mirror.run().await;
         match stop {
             Stop::Output(failure) => return Err(failure),
             // Do not retry an error during the first startup, because it suggests a mistake in the
             // arguments.
             Stop::Client(error) if !mirror.has_started => return Err(error.into()),
             Stop::Refused(reason) => return Err(failed(reason)),
-            Stop::Compacted => {
-                to_stderr("the source has compacted its history; comparing both sides")
-            }
+            Stop::Compacted => to_stderr("the source has compacted the next changes; trying again"),
             Stop::Overtaken => to_stderr("another make-mirror writes to the same destination"),
+            Stop::Replaced => to_stderr("the source has changed; checking it again"),
             Stop::Client(error) => note!("{error}; trying again"),
         }
-        if mirror.written > written {
+        if mirror.written > written || started.elapsed() > MIRROR_BACKOFF_MAX {
             backoff.reset();
         }
         sleep(backoff.advance()).await;
@@ -163,7 +178,9 @@ enum Stop {
     Compacted,
     /// Another mirror has changed the progress marker.
     Overtaken,
-    /// The mirror would delete keys that no mirror has written.
+    /// The watch has reached a node that lacks the state that was just checked.
+    Replaced,
+    /// Going on could destroy keys of the destination.
     Refused(String),
     Client(ClientError),
     Output(CtlError),
@@ -186,6 +203,10 @@ struct Mirror {
     /// The prefix that replaces the source's key prefix in the destination cluster.
     to: Vec<u8>,
     max_ops: usize,
+    /// Whether a comparison may delete keys (`--overwrite`).
+    overwrites: bool,
+    /// The first revision of the source that is mirrored (`--rev`).
+    first_revision: i64,
     /// Number of changes written so far.
     written: u64,
     counts: tokio::time::Interval,
@@ -196,85 +217,38 @@ struct Mirror {
 
 impl Mirror {
     /// Mirrors changes from the progress marker on, until an error occurs.
-    async fn run(&mut self, args: &MirrorArgs) -> Result<Infallible, Stop> {
+    async fn run(&mut self) -> Result<Infallible, Stop> {
         let any = RangeRequest::key(MARKERS.as_bytes());
         let source = self.source.range(&any).await?.header;
-        let mut marker =
-            Marker::read(&self.destination, self.marker_key(source.cluster_id)).await?;
-        let reached = match marker.reached {
-            Some(revision) => revision,
-            None if args.rev > 1 => args.rev - 1,
-            None => {
-                if !args.overwrite {
-                    self.refuse_foreign_keys().await?;
-                }
-                0
-            }
-        };
-        marker.move_to(&self.destination, reached).await?;
+        let mut marker = self.find_marker(source.cluster_id).await?;
+        self.has_started |= marker.position.is_some();
+        let digest = self.resume(&mut marker, source.revision).await?;
         self.has_started = true;
-        // A source that was restored from a backup can be behind the marker.
-        if reached == 0 || reached > source.revision {
-            self.copy(&mut marker).await?;
-        }
-        match self.follow(&mut marker).await {
-            Err(Stop::Compacted) => {
-                marker.move_to(&self.destination, 0).await?;
-                Err(Stop::Compacted)
-            }
-            other => other,
-        }
+        self.follow(&mut marker, digest, source.cluster_id).await
     }
 
-    fn marker_key(&self, source_cluster: u64) -> Vec<u8> {
-        let source = format!("{MARKERS}{source_cluster:x}/");
-        [source.as_bytes(), &self.from, b">", &self.to].concat()
-    }
-
-    /// Fails if the destination has a key that the source lacks, before the first copy.
-    async fn refuse_foreign_keys(&self) -> Result<(), Stop> {
-        let mut differences = Differences::new(self);
-        while let Some(change) = differences.next().await? {
-            if change.value.is_none() {
-                return Err(Stop::Refused(format!(
-                    "the destination has keys that the source does not have, such as {}, and a \
-                     mirror would delete them; choose another --dest-prefix, or confirm with \
-                     --overwrite",
-                    quote(&change.key)
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// Makes the destination equal to the source at one revision.
-    async fn copy(&mut self, marker: &mut Marker) -> Result<(), Stop> {
-        let mut differences = Differences::new(self);
-        let mut batch = MirrorBatch::new(self.max_ops);
-        while let Some(change) = differences.next().await? {
-            if !batch.has_room(&change) {
-                self.written += batch.commit(&self.destination, marker, None).await?;
-            }
-            batch.push(change);
-            self.print_count()?;
-        }
-        let revision = differences.revision();
-        self.written += batch
-            .commit(&self.destination, marker, Some(revision))
-            .await?;
-        Ok(())
-    }
-
-    /// Mirrors each change after the marker. Changes of one revision stay together if they
-    /// fit into a transaction.
-    async fn follow(&mut self, marker: &mut Marker) -> Result<Infallible, Stop> {
-        let mut done = marker.reached.unwrap_or(0);
+    /// Mirrors each change after the marker, until the connection to the source breaks. `digest` is
+    /// that of the marker's position.
+    async fn follow(
+        &mut self,
+        marker: &mut Marker,
+        mut digest: Digest,
+        cluster_id: u64,
+    ) -> Result<Infallible, Stop> {
+        let mut done = marker.position.unwrap_or_default();
         let (key, range_end) = prefix_range(&self.from);
-        let mut watch = self.source.watch(&WatchRequest {
-            start_revision: done + 1,
+        let watch = self.source.watch(&WatchRequest {
+            start_revision: done.revision + 1,
             progress_notify: true,
+            prev_kv: true,
             ..WatchRequest::new(&key, &range_end)
         });
+        let mut watch = watch.without_resuming();
+        watch.opened().await?;
+        let opened = watch.last_header();
+        if opened.cluster_id != cluster_id || opened.revision < done.revision {
+            return Err(Stop::Replaced);
+        }
         let mut batch = MirrorBatch::new(self.max_ops);
         loop {
             let news = tokio::select! {
@@ -285,34 +259,65 @@ impl Mirror {
                 }
             };
             let update = news.ok_or(ClientError::NoEndpoints)??;
-            for revision in update
-                .events
-                .chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision)
-            {
-                let changes: Vec<_> = revision
-                    .iter()
-                    .filter(|event| !event.kv.key.starts_with(MARKERS.as_bytes()))
-                    .map(|event| KeyUpdate {
-                        key: [&self.to, &event.kv.key[self.from.len()..]].concat(),
-                        value: (event.kind == EventKind::Put).then(|| event.kv.value.clone()),
-                    })
-                    .collect();
+            let events = &update.events;
+            for revision in events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision) {
+                let changes = self.changes_in(revision, &mut digest)?;
+                // The changes of one revision stay together if they fit into a transaction.
                 if !batch.has_room_for_all(&changes) {
                     self.written += batch.commit(&self.destination, marker, Some(done)).await?;
                 }
                 for change in changes {
-                    if !batch.has_room(&change) {
-                        self.written += batch.commit(&self.destination, marker, None).await?;
-                    }
-                    batch.push(change);
+                    self.add(change, &mut batch, marker).await?;
                 }
-                done = revision[0].kv.mod_revision;
+                done = Position::at(revision[0].kv.mod_revision, digest);
             }
-            if update.events.is_empty() {
-                done = done.max(update.header.revision);
+            if events.is_empty() && update.header.revision > done.revision {
+                done = Position::at(update.header.revision, digest);
             }
             self.written += batch.commit(&self.destination, marker, Some(done)).await?;
         }
+    }
+
+    /// Returns the changes that `events` make at the destination, and applies them to `digest`.
+    fn changes_in(&self, events: &[Event], digest: &mut Digest) -> Result<Vec<KeyUpdate>, Stop> {
+        let mut changes = Vec::new();
+        for Event { kind, kv, prev_kv } in events {
+            if kv.key.starts_with(MARKERS.as_bytes()) {
+                continue;
+            }
+            let is_put = *kind == EventKind::Put;
+            match prev_kv {
+                Some(previous) => digest.remove(previous),
+                None if is_put && kv.version == 1 => {}
+                None => return Err(Stop::Compacted),
+            }
+            if is_put {
+                digest.add(kv);
+            }
+            changes.push(KeyUpdate {
+                key: self.key_at_destination(&kv.key),
+                value: is_put.then(|| kv.value.clone()),
+            });
+        }
+        Ok(changes)
+    }
+
+    fn key_at_destination(&self, key: &[u8]) -> Vec<u8> {
+        [&self.to, &key[self.from.len()..]].concat()
+    }
+
+    /// Adds a change to the batch, which is written first if it is full.
+    async fn add(
+        &mut self,
+        change: KeyUpdate,
+        batch: &mut MirrorBatch,
+        marker: &mut Marker,
+    ) -> Result<(), Stop> {
+        if !batch.has_room(&change) {
+            self.written += batch.commit(&self.destination, marker, None).await?;
+        }
+        batch.push(change);
+        Ok(())
     }
 
     /// Prints the number of mirrored changes if the report interval has passed.
