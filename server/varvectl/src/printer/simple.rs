@@ -216,7 +216,8 @@ pub(super) fn healthy(list: &[Health]) -> Vec<u8> {
     let lines = healthy.map(|health| {
         format!(
             "{} is healthy: successfully committed proposal: took = {}\n",
-            health.endpoint, health.took
+            printable(&health.endpoint),
+            health.took
         )
     });
     lines.collect::<String>().into_bytes()

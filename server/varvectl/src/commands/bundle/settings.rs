@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use varve_client::display::without_passwords;
 pub(super) use varve_migrate::connection::bundle::{client_url_beside, host_in};
 use varve_migrate::service::{Variables, variables_in};
 
@@ -98,7 +99,8 @@ impl Place {
 
     /// Reads the `text` of the settings in the file `path`.
     fn parse(text: &str, path: &Path) -> CtlResult<Self> {
-        let variables = variables_in(&tidy(text));
+        // Errors quote these URLs and their parts.
+        let variables = variables_in(&without_passwords(&tidy(text)));
         let value = |name: &str| {
             let missing = || {
                 in_file(
