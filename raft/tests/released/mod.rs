@@ -164,7 +164,7 @@ fn data_directories_and_snapshots_of_earlier_releases_open_with_all_their_data()
             assert!(member.starts_with("varve 1\n"), "{member}");
             assert_eq!(
                 log_format(&path(name)),
-                6,
+                7,
                 "earlier releases must refuse it"
             );
         }

@@ -71,6 +71,8 @@ fn keys_of_the_v2_api_are_imported() {
     store.check().unwrap();
     let expected = include_str!("data/etcd-3.4.23.v2.answers");
     assert_same(&nodes(&store), expected);
+    let of_v3 = store.view().get(b"/dir/v3", |kv| kv.value.to_vec());
+    assert_eq!(of_v3.unwrap().unwrap(), b"three");
     // Import the same files, with each path given by its own flag.
     let other = dir.path().join("other");
     let mut by_file = settings(&etcd.join("member/snap/db"), &other);

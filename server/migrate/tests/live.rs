@@ -359,10 +359,10 @@ fn keys_of_the_v2_api_are_imported() {
     let mut paths: Vec<_> = listed.lines().collect();
     paths.sort_unstable();
     for path in paths {
-        let value = match path {
-            "/dir/v3" => "three\n".to_owned(),
-            _ if path.ends_with('/') => "\n".to_owned(),
-            _ => etcd.old(&format!("get {path}")),
+        let value = if path.ends_with('/') {
+            "\n".to_owned()
+        } else {
+            etcd.old(&format!("get {path}"))
         };
         expected.push_str(&format!("{path}={value}"));
     }
@@ -371,7 +371,7 @@ fn keys_of_the_v2_api_are_imported() {
     let target = dir.path().join("varve");
     let imported = import(&data_dir, &target).unwrap();
     let notes = imported.notes.join("\n");
-    assert!(notes.contains("1 of the v2 API are left out"), "{notes}");
+    assert!(!notes.contains("left out"), "{notes}");
     let store = open(&target);
     store.check().unwrap();
     assert_same(&nodes(&store), &expected);

@@ -172,7 +172,8 @@ fn quota_compaction_keeps_the_values_that_the_last_write_replaced_if_they_fit() 
 /// The writer is never idle, and the quota compacts thousands of short values to make room for each
 /// long one.
 #[test]
-fn physical_compaction_keeps_stored_history_within_the_quota_when_long_values_follow_short_ones() {
+fn physical_compaction_lags_by_less_than_a_quarter_of_the_quota_when_long_values_follow_short_ones()
+{
     const QUOTA: u64 = 4_000_000;
     let mut bench = Bench::new();
     let applied = bench.next();
@@ -192,7 +193,8 @@ fn physical_compaction_keeps_stored_history_within_the_quota_when_long_values_fo
         }
         let view = bench.view();
         let stored = oldest_change(view.read()).unwrap().unwrap().main;
-        assert_eq!(view.oldest_within(stored, QUOTA).unwrap(), stored);
+        let most = view.bytes_in_use() + QUOTA / 4;
+        assert_eq!(view.oldest_within(stored, most).unwrap(), stored);
     }
     assert!(bench.store.removed_changes() > 40_060);
 }

@@ -383,9 +383,9 @@ fn a_log_with_an_unsupported_older_format_is_rejected() {
 
 #[test]
 fn a_log_with_a_newer_format_is_rejected() {
-    let message = refused(&with_version(7), IDENTITY, Case::NewerVersion);
+    let message = refused(&with_version(8), IDENTITY, Case::NewerVersion);
     assert!(
-        message.contains("format 7 is newer than this program's 6"),
+        message.contains("format 8 is newer than this program's 7"),
         "{message}"
     );
 }

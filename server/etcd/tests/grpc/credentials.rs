@@ -13,13 +13,15 @@ use varve_types::{Access, AuthChange, Permission};
 
 use crate::client::Grpc;
 use crate::common::certificates::{Authority, flags};
+use crate::common::http::send;
 use crate::common::{Cluster, PATIENCE, free_port, put, wait_until};
 use crate::frontends::{Credential, FRONTENDS, Frontend, KEY, LATER, Operation, Visitor};
 use crate::network::Network;
 
-/// Flags with which a briefly partitioned member keeps its leader.
-const FLAGS: [&str; 3] = [
+/// Flags with which all frontends have the same keys, and a briefly partitioned member keeps its leader.
+const FLAGS: [&str; 4] = [
     "--bcrypt-cost=4",
+    "--experimental-enable-v2v3=/",
     "--election-timeout=10000",
     "--heartbeat-interval=500",
 ];
@@ -172,6 +174,14 @@ impl Table {
             authority,
             tls_ports,
         }
+    }
+
+    /// Enables authentication anew through `/v2`, which admits the user `guest`.
+    async fn admit_guests(&self) {
+        let leader = self.network.member(self.network.leader);
+        change(&as_root(leader.endpoint()), vec![AuthChange::Disable]).await;
+        let enabled = send(leader.client_port, "PUT", "/v2/auth/enable", "");
+        assert_eq!(enabled.status, 200);
     }
 
     fn visitors(&self, member: usize, credentials: &[Credential]) -> Vec<Visitor> {
@@ -345,6 +355,7 @@ async fn a_lagging_member_accepts_valid_passwords_and_certificates() {
         password: String::new(),
     };
     change(&root, [new_user("joe", "shop"), vec![guest]].concat()).await;
+    table.admit_guests().await;
     let password = [Credential::Password("joe".to_owned(), "first".to_owned())];
     let certificate = [Credential::Certificate(table.authority.certify("ann", &[]))];
     let same_password = AuthChange::ChangePassword {
@@ -383,6 +394,7 @@ async fn a_certificate_that_names_an_unknown_user_gets_guest_permissions_only_in
         password: String::new(),
     };
     change(&as_root(table.network.member(leader).endpoint()), guest).await;
+    table.admit_guests().await;
     let certificate = Credential::Certificate(table.authority.certify("nobody", &[]));
     for visitor in table.visitors(leader, &[certificate]) {
         assert_eq!(

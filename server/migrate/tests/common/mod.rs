@@ -94,13 +94,13 @@ pub fn answers(store: &Store) -> String {
     text
 }
 
-/// Returns the keys below `/`, each with its value.
+/// Returns the keys of `/v2` without their prefix, each with its value.
 pub fn nodes(store: &Store) -> String {
     let mut text = String::new();
-    let below = KeyRange::Between(b"/", b"0");
+    let below = KeyRange::Between(b"_varve/v2/", b"_varve/v20");
     let view = store.view();
     view.scan(below, 0, Direction::Forward, &mut |kv| {
-        let key = kv.key.escape_ascii();
+        let key = kv.key[varve_raft::v2_prefix::DEFAULT.len()..].escape_ascii();
         let value = kv.value.escape_ascii();
         writeln!(text, "{key}={value}").unwrap();
         ControlFlow::Continue(())
