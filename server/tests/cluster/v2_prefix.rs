@@ -4,7 +4,9 @@ use std::sync::{Arc, Mutex};
 
 use super::versions::{ABSENT, SEVENTH_VERSION, stand_in};
 use crate::common::http::{send, send_as};
-use crate::common::{Cluster, Member, get, put, run_varvectl, wait_for_version, wait_until};
+use crate::common::{
+    Cluster, Member, get, put, run_to_end, run_varvectl, wait_for_version, wait_until,
+};
 
 const SHARED: &str = "--experimental-enable-v2v3=/";
 
@@ -69,6 +71,22 @@ fn an_upgrade_or_a_restore_keeps_the_keys_that_v2_has_written_without_a_prefix()
         upgrade(&cluster);
         assert_eq!(status(&cluster.members[1], "GET", path), 200);
         assert_eq!(status(&restored(&cluster).members[0], "GET", path), 200);
+    }
+}
+
+#[test]
+fn a_snapshot_in_the_format_of_etcd_keeps_the_keys_of_v2() {
+    let exported = |source: &Cluster| {
+        let endpoint = format!("--endpoints={}", source.members[0].endpoint());
+        let (code, said) = run_to_end(&["export", &endpoint, "--to=file"], source.path());
+        assert_eq!(code, Some(0), "{said}");
+        source.restore_another(&source.path().join("file").display().to_string())
+    };
+    let (held, _) = start_before_upgrade();
+    let named = held.start_another(1, &["--experimental-enable-v2v3=old"]);
+    for source in [&held, &named] {
+        assert_eq!(status(&source.members[0], "PUT", "/dir/key"), 201);
+        assert_eq!(status(&exported(source).members[0], "GET", "/dir/key"), 200);
     }
 }
 

@@ -51,6 +51,8 @@ pub(crate) mod bucket {
     pub(crate) const APPLIED_INDEX: &[u8] = b"consistent_index";
     pub(crate) const APPLIED_TERM: &[u8] = b"term";
     pub(crate) const STORAGE_VERSION: &[u8] = b"storageVersion";
+    /// Varve's own entry, which etcd ignores: the key prefix of `/v2` with a final slash.
+    pub(crate) const V2_PREFIX: &[u8] = b"varveV2Prefix";
     pub(crate) const CONF_STATE: &[u8] = b"confState";
     pub(crate) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
     pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";

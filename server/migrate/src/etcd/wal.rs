@@ -248,15 +248,9 @@ impl Tail {
         Ok(())
     }
 
-    /// Returns the number of entries, and how many of them to apply. If there are other `voters`,
-    /// some entries may be uncommitted.
-    pub(crate) fn counts(&self, voters: usize) -> (u64, u64) {
-        let all = self.places.len() as u64;
-        if voters > 1 {
-            (all, self.commit.saturating_sub(self.applied).min(all))
-        } else {
-            (all, all)
-        }
+    /// Returns the number of entries. etcd may have acknowledged those after its stored commit index too.
+    pub(crate) fn count(&self) -> u64 {
+        self.places.len() as u64
     }
 
     /// Calls `visit` with index and content of the first `count` entries.

@@ -14,7 +14,7 @@ use prost::Message;
 use serde::Serialize;
 use varve_engine::mvcc::View;
 use varve_etcd_api::{AlarmMember, Permission, UserAddOptions};
-use varve_raft::{Auth, stored_auth, stored_members};
+use varve_raft::{Auth, stored_auth, stored_members, v2_prefix};
 use varve_types::KeyRange;
 
 pub use self::source::Source;
@@ -221,7 +221,7 @@ fn small_buckets(view: &View) -> Result<Vec<(&'static [u8], Entries)>, MigrateEr
         (id.to_be_bytes().to_vec(), value.encode_to_vec())
     });
     Ok(vec![
-        (bucket::META, meta(view, json(&voters)?)),
+        (bucket::META, meta(view, json(&voters)?)?),
         (bucket::LEASE, leases.collect()),
         (bucket::ALARM, alarms),
         (bucket::AUTH, auth_flags(&auth)),
@@ -241,7 +241,7 @@ fn json(value: &impl Serialize) -> Result<Vec<u8>, MigrateError> {
 /// etcd 3.4, which it refuses to upgrade. Up to 3.6.4, etcd also needs the voters, but only checks
 /// that they exist. etcd's restore overwrites the applied index and term. The real index is written
 /// because it lets [`Import::restore`](crate::Import::restore) distinguish backups with equal keys.
-fn meta(view: &View, voters: Vec<u8>) -> Entries {
+fn meta(view: &View, voters: Vec<u8>) -> Result<Entries, MigrateError> {
     let compacted = view.compacted();
     let number = |name: &[u8], value: u64| (name.to_vec(), value.to_be_bytes().to_vec());
     let mut meta = vec![
@@ -259,7 +259,10 @@ fn meta(view: &View, voters: Vec<u8>) -> Entries {
             meta.push((name.to_vec(), revision.encode()));
         }
     }
-    meta
+    if let Some(prefix) = v2_prefix::stored(view)? {
+        meta.push((bucket::V2_PREFIX.to_vec(), [&prefix[..], b"/"].concat()));
+    }
+    Ok(meta)
 }
 
 fn auth_flags(auth: &Auth) -> Entries {

@@ -119,12 +119,11 @@ impl Import {
         purpose: Purpose,
     ) -> Result<Imported, MigrateError> {
         let members = members(&database)?;
-        let voters = members.iter().filter(|member| !member.is_learner).count();
         let mut tail = None;
         let mut nodes = None;
         if let Some(wal_dir) = &wal_dir {
             tail = Some(Tail::open(wal_dir, applied_index(&database)?)?);
-            let read = nodes::read(&self.snap_dir(), wal_dir, voters);
+            let read = nodes::read(&self.snap_dir(), wal_dir);
             let note = |error| format!("keys of etcd's v2 API, if any, are left out: {error}");
             nodes = read.map_err(|error| notes.push(note(error))).ok();
         }
@@ -138,7 +137,7 @@ impl Import {
         let mut leases = 0;
         let restored = self.member.create_with_log_in(new_wal_dir, |config| {
             varve_raft::restore_with(config, |backend| {
-                let log = tail.as_ref().map(|tail| (tail, voters, checked));
+                let log = tail.as_ref().map(|tail| (tail, checked));
                 let mut loader = load(backend, &database, log, nodes.as_ref())?;
                 let alarms = match purpose {
                     Purpose::Import => loader.lasting_alarms(),
@@ -241,18 +240,19 @@ pub(crate) fn quota_note(live: u64, in_etcd: u64) -> Option<String> {
 fn load<'d>(
     backend: &Arc<dyn Backend>,
     database: &'d Database,
-    log: Option<(&Tail, usize, Option<u64>)>,
+    log: Option<(&Tail, Option<u64>)>,
     nodes: Option<&NodeStore>,
 ) -> Result<Loader<'d>, MigrateError> {
     let mut loader = Loader::new(backend, database)?;
     loader.keys()?;
+    loader.v2_prefix()?;
     leases::grant(
         &mut loader.store,
         &leases::read(database)?,
         &mut loader.notes,
     )?;
-    if let Some((tail, voters, checked)) = log {
-        loader.log(tail, voters, checked)?;
+    if let Some((tail, checked)) = log {
+        loader.log(tail, checked)?;
     }
     if let Some(nodes) = nodes {
         loader.nodes(nodes)?;
@@ -267,14 +267,14 @@ fn load<'d>(
 /// If the import succeeds, but its store is inconsistent.
 pub fn import_into_memory(database: &Path, files: Option<&Path>) -> Result<(), MigrateError> {
     let database = Database::open(database)?;
-    let voters = members(&database)?.len();
+    members(&database)?;
     let auth = EtcdAuth::read(&database)?;
     auth.convert(true, &mut Vec::new())?;
     let checked = auth.enabled_at();
     let applied = applied_index(&database)?;
     let tail = files.map(|it| Tail::open(it, applied)).transpose()?;
-    let nodes = files.map(|it| nodes::read(it, it, voters)).transpose()?;
-    let log = tail.as_ref().map(|tail| (tail, voters, checked));
+    let nodes = files.map(|it| nodes::read(it, it)).transpose()?;
+    let log = tail.as_ref().map(|tail| (tail, checked));
     let backend: Arc<dyn Backend> = Arc::new(Memory::new());
     let mut store = load(&backend, &database, log, nodes.as_ref())?.store;
     loop {

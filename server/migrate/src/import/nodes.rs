@@ -41,18 +41,17 @@ struct Metadata {
 }
 
 /// Returns the v2 store as a stopped etcd member would recover it from its snapshot and log.
-pub(super) fn read(snap_dir: &Path, wal_dir: &Path, voters: usize) -> Result<NodeStore> {
+pub(super) fn read(snap_dir: &Path, wal_dir: &Path) -> Result<NodeStore> {
     let (mut store, index) = newest_snapshot(snap_dir)?;
     let tail = Tail::open(wal_dir, index)?;
-    let (_, count) = tail.counts(voters);
     store.time = tail.time;
-    tail.replay_nodes(count, &mut store)?;
+    tail.replay_nodes(tail.count(), &mut store)?;
     Ok(store)
 }
 
 /// Returns how many files and directories a member of etcd has in its v2 store.
 pub(crate) fn count(snap_dir: &Path, wal_dir: &Path) -> Result<usize> {
-    Ok(keys_of(&read(snap_dir, wal_dir, 1)?).len())
+    Ok(keys_of(&read(snap_dir, wal_dir)?).len())
 }
 
 /// Returns the users' files and directories, each with the index of its creation and its key.
@@ -173,9 +172,9 @@ mod tests {
         std::fs::create_dir(&snap_dir).unwrap();
         std::fs::create_dir(&wal_dir).unwrap();
         std::fs::copy(data.join("etcd-3.4.23.v2.wal"), wal_dir.join("0.wal")).unwrap();
-        let time = read(&snap_dir, &wal_dir, 1).unwrap().time;
+        let time = read(&snap_dir, &wal_dir).unwrap().time;
         assert!(time > 0);
-        let (index, _) = Tail::open(&wal_dir, 0).unwrap().counts(1);
+        let index = Tail::open(&wal_dir, 0).unwrap().count();
         let snapshot = Snapshot {
             data: b"{}".to_vec(),
             metadata: Metadata { index },
@@ -184,7 +183,7 @@ mod tests {
         let checksum = crc32c(&data);
         let file = SnapshotFile { checksum, data }.encode_to_vec();
         std::fs::write(snap_dir.join("0.snap"), file).unwrap();
-        assert_eq!(read(&snap_dir, &wal_dir, 1).unwrap().time, time);
+        assert_eq!(read(&snap_dir, &wal_dir).unwrap().time, time);
     }
 
     #[test]

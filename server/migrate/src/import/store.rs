@@ -6,7 +6,7 @@ use prost::Message;
 use varve_engine::backend::{Applied, Backend};
 use varve_engine::mvcc::{BatchOptions, Reply, Store, WriteTxn};
 use varve_etcd_api::{AlarmRequest, Enum, KeyValue};
-use varve_raft::Membership;
+use varve_raft::{Membership, v2_prefix};
 use varve_types::{
     Action, Alarm, AlarmAction, AlarmKind, ApiError, Command, CompactionRequest,
     DeleteRangeRequest, EventKind, EventRef, KeyValueRef, RequestOp, TxnRequest,
@@ -104,6 +104,22 @@ impl<'d> Loader<'d> {
         Ok(())
     }
 
+    /// Lets `/v2` keep its keys, if Varve has written the database. Only etcd itself stores a cluster
+    /// version there, and Varve stores no prefix below its own cluster version 8.
+    pub(super) fn v2_prefix(&mut self) -> Result<()> {
+        let named = self.database.value(bucket::META, bucket::V2_PREFIX)?;
+        let version = (self.database).value(bucket::CLUSTER, bucket::CLUSTER_VERSION)?;
+        let prefix = match &named {
+            Some(named) => named.strip_suffix(b"/").unwrap_or(named),
+            None if version.is_none() && v2_prefix::has_shared_keys(&self.store.view()) => b"",
+            None => return Ok(()),
+        };
+        let mut txn = self.store.begin(BatchOptions::default())?;
+        txn.put_meta(v2_prefix::RECORD, prefix)?;
+        txn.publish(APPLIED)?;
+        Ok(())
+    }
+
     /// Returns the revision of the newest compaction, finished or not, or -1.
     fn compacted(&self) -> Result<i64> {
         let names = [bucket::SCHEDULED_COMPACTION, bucket::FINISHED_COMPACTION];
@@ -178,18 +194,12 @@ impl<'d> Loader<'d> {
     }
 
     /// Applies the entries of etcd's log that its database does not have yet.
-    pub(super) fn log(&mut self, tail: &Tail, voters: usize, auth: Option<u64>) -> Result<()> {
-        let (all, count) = tail.counts(voters);
-        if count < all {
-            self.notes.push(format!(
-                "{} entries at the end of the log are left out, because this member did not know \
-                 whether they were committed. Another member may have more",
-                all - count
-            ));
-        }
+    pub(super) fn log(&mut self, tail: &Tail, auth: Option<u64>) -> Result<()> {
         let before = self.store.view().revision();
         let reads = self.reads()?;
-        tail.replay(count, auth, reads, &mut |command| self.apply(command))?;
+        tail.replay(tail.count(), auth, reads, &mut |command| {
+            self.apply(command)
+        })?;
         let after = self.store.view().revision();
         if after > before {
             self.notes.push(format!(
