@@ -74,8 +74,8 @@ pub use data_dir::heal::{
 pub use data_dir::layout;
 pub use data_dir::member_file::MEMBER_FILE;
 pub use data_dir::meta::{
-    auth as stored_auth, cluster_version_in, is_auth_record, members as stored_members,
-    without_token_key,
+    DATA_ID_RECORD, auth as stored_auth, cluster_version_in, is_auth_record,
+    members as stored_members, without_token_key,
 };
 pub use error::{RaftError, is_damaged_store};
 pub use log::entry::push_command;

@@ -14,7 +14,7 @@ use std::fmt;
 /// | 5 | 0.3.0 | lease deadlines survive rolling restarts; a member sends keep-alives while it receives a long message, so silence means a dead connection; the key that signs tokens is random, and each member checks the revocation of all tokens in the log |
 /// | 6 | 0.4.0 | links between members and snapshot files are compressed |
 /// | 7 | 0.5.0 | the member that proposes a transaction compresses its values |
-/// | 8 | 0.6.0 | history stays until the quota is nearly used; all keys of a lease go in one revision; `/v2` has a key prefix; only `/v2` opens a cluster to guests; the key that signs tokens is in no backup |
+/// | 8 | 0.6.0 | history stays until the quota is nearly used; all keys of a lease go in one revision; `/v2` has a key prefix; only `/v2` opens a cluster to guests; the key that signs tokens is in no backup; the data has a random id |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterVersion(pub u8);
 

@@ -40,6 +40,9 @@ pub mod opcode {
     /// authentication, and its body is that command's key. It occurs only in the Raft log, from cluster
     /// version 8 on, and only the replication layer reads it.
     pub const ALLOW_GUESTS: u8 = 14;
+    /// The opcode that sets the random id of the cluster's data, which is its body. It occurs only in the
+    /// Raft log, from cluster version 8 on, and only the replication layer reads it.
+    pub const DATA_ID: u8 = 15;
     pub const LEASE_GRANT: u8 = 48;
     pub const LEASE_REVOKE: u8 = 49;
     /// The opcode by which the leader revokes expired leases. It occurs only in the Raft log.

@@ -50,6 +50,8 @@ pub enum Rule {
     ExplicitGuests,
     /// The key that signs tokens is one that no backup contains.
     PrivateTokenKey,
+    /// The store has a random id, which tells it from an earlier store of a cluster with the same flags.
+    DataId,
 }
 
 impl Rule {
@@ -76,7 +78,8 @@ impl Rule {
             | Self::AtomicLeaseEnd
             | Self::V2Prefix
             | Self::ExplicitGuests
-            | Self::PrivateTokenKey => ClusterVersion::EIGHTH,
+            | Self::PrivateTokenKey
+            | Self::DataId => ClusterVersion::EIGHTH,
         }
     }
 }

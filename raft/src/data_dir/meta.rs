@@ -16,6 +16,10 @@ pub(crate) const MEMBERS: &[u8] = b"raft/members";
 /// Key of users and roles among the store's metadata.
 pub(crate) const AUTH: &[u8] = b"raft/auth";
 
+/// Name of the record with the id of the cluster's data: the cluster's id, and random bytes. A cluster
+/// that has lost all its data has the same cluster id as before, but another such record.
+pub const DATA_ID_RECORD: &[u8] = b"raft/data-id";
+
 /// Reads users and roles from the store. Returns the default, with authentication disabled, if
 /// there are none.
 pub fn auth(view: &View) -> Result<Auth, RaftError> {

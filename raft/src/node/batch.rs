@@ -17,6 +17,7 @@ use varve_types::{
 use crate::auth::Auth;
 use crate::consensus::io::{EntryData, ToApply};
 use crate::consensus::reconfiguration::AppliedChange;
+use crate::data_dir::meta::DATA_ID_RECORD;
 use crate::error::RaftError;
 use crate::log::{entry, read_entry};
 use crate::membership::Membership;
@@ -228,6 +229,10 @@ impl<'a> ApplyBatch<'a> {
                 }
                 Err(_) if opcode == opcode::V2_PREFIX && self.follows(Rule::V2Prefix) => {
                     Ok(self.set_v2_prefix(txn, body)?)
+                }
+                Err(_) if opcode == opcode::DATA_ID && self.follows(Rule::DataId) => {
+                    txn.put_meta(DATA_ID_RECORD, body)?;
+                    Ok(CommandResponse::MemberAttributes)
                 }
                 Err(error) => Err(error),
             };

@@ -209,7 +209,7 @@ impl World {
     }
 
     /// Enables authentication for root and guests with a weak token signing key, replaces that key, and
-    /// sets the key prefix of the v2 API.
+    /// sets the key prefix of the v2 API and the id of the data.
     fn replace_token_key(&mut self, at: u64) {
         let Some(node) = self.node(at) else {
             return;
@@ -233,6 +233,7 @@ impl World {
             (opcode::ALLOW_GUESTS, &weak[..]),
             (opcode::TOKEN_KEY, &[at as u8; Auth::KEY_BYTES]),
             (opcode::V2_PREFIX, &at.to_le_bytes()),
+            (opcode::DATA_ID, &at.to_le_bytes()),
         ] {
             let proposal = Proposal::of_encoded(opcode, body, Responder::new(drop));
             node.handle.propose(proposal);

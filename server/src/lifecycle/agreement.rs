@@ -1,5 +1,5 @@
-//! The members agree on the cluster version, the key prefix of `/v2`, the quota, and a random key for
-//! tokens.
+//! The members agree on the cluster version, the key prefix of `/v2`, the quota, a random key for
+//! tokens, and a random id for their data.
 //!
 //! Each member proposes a higher cluster version once all members support it. The leader proposes
 //! the quota that keeps the most history, so the flags of one member never remove history that the
@@ -13,14 +13,15 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 use varve_client::Backoff;
+use varve_engine::mvcc::MvccError;
 use varve_protocol::WireError;
-use varve_raft::{Auth, Member, Membership};
+use varve_raft::{Auth, DATA_ID_RECORD, Member, Membership};
 use varve_types::{ApiError, ClusterVersion, Command, Quota, Rule, opcode};
 
 use super::v2_prefix::{self, PrefixObstacle};
 use crate::login::{LoginError, random_bytes};
 use crate::members::{Features, Wishes, peer_client};
-use crate::service::{Guarded, Service, ask, propose_own};
+use crate::service::{Guarded, Service, ask, propose_own, random_id};
 use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::{AGREEMENT_BACKOFF_MAX, AGREEMENT_BACKOFF_MIN, MAINTENANCE_WARNING_INTERVAL};
 
@@ -112,6 +113,10 @@ enum Obstacle {
     NewKey(#[from] LoginError),
     #[error("cannot replace the key for tokens yet: {error}")]
     ReplaceKey { error: ApiError },
+    #[error("cannot read the id of the data: {0}")]
+    ReadDataId(#[from] MvccError),
+    #[error("cannot set the id of the data yet: {error}")]
+    SetDataId { error: ApiError },
     #[error(transparent)]
     Prefix(#[from] PrefixObstacle),
     #[error("cannot set the quota yet: {error}")]
@@ -138,6 +143,7 @@ async fn agree(
     // The first quota tells that the version and the prefix are set.
     if leads && !matches!(obstacle, Some(Obstacle::RaiseVersion { .. })) {
         obstacle = replace_weak_key(service).await.err().or(obstacle);
+        obstacle = set_data_id(service).await.err().or(obstacle);
         v2_prefix::set(service, &answers).await?;
         obstacle = obstacle.or(set_quota(service, &answers).await);
         obstacle = obstacle.or(v2_prefix::check_flags(service, &answers)
@@ -186,6 +192,21 @@ async fn replace_weak_key(service: &Service) -> Result<(), Obstacle> {
     let key = random_bytes(Auth::KEY_BYTES)?;
     let replaced = propose_own(node, opcode::TOKEN_KEY, &key).await;
     replaced.map_err(|error| Obstacle::ReplaceKey { error })
+}
+
+/// Gives the data a random id, unless it has got one in this cluster. A restored cluster has another
+/// cluster id than its source, and so gets a new one.
+async fn set_data_id(service: &Service) -> Result<(), Obstacle> {
+    let node = &service.node;
+    let cluster_id = service.identity.cluster_id.to_le_bytes();
+    let stored = node.view().meta(DATA_ID_RECORD)?;
+    let has_one = stored.is_some_and(|id| id.starts_with(&cluster_id));
+    if has_one || !node.members().cluster_version().has(Rule::DataId) {
+        return Ok(());
+    }
+    let id = [cluster_id, random_id().to_le_bytes()].concat();
+    let set = propose_own(node, opcode::DATA_ID, &id).await;
+    set.map_err(|error| Obstacle::SetDataId { error })
 }
 
 /// Proposes the quota that results from all members' settings, unless it is already set. Returns

@@ -66,6 +66,28 @@ fn backups_from_before_a_node_lost_its_data_are_kept_beyond_the_retention() {
 }
 
 #[test]
+fn a_gap_starts_a_new_history_only_if_the_node_has_lost_its_data_meanwhile() {
+    let mut cluster = Cluster::start(1, &[]);
+    let back_up_after_gap = |cluster: &Cluster, revision: i64, key: &str| {
+        for _ in 0..20 {
+            run(cluster, "put gap v").unwrap();
+        }
+        run(cluster, &format!("compact {revision}")).unwrap();
+        let _follower = Follower::start(cluster, "");
+        put_and_save(cluster, key);
+    };
+    back_up_after_gap(&cluster, 2, "a");
+    back_up_after_gap(&cluster, 40, "b");
+    assert_eq!(keys_of(&cluster, "backup").unwrap(), "a b gap");
+    replace_data(&mut cluster, None);
+    for _ in 0..40 {
+        run(&cluster, "put gap v").unwrap();
+    }
+    back_up_after_gap(&cluster, 60, "c");
+    assert_eq!(keys_of_histories(&cluster, "backup"), ["a b gap", "c gap"]);
+}
+
+#[test]
 fn a_cluster_with_lower_revisions_starts_a_new_backup_history() {
     let cluster = Cluster::start(1, &[]);
     let follower = Follower::start(&cluster, "");

@@ -8,10 +8,11 @@
 //! - A chain is continued only while this process holds the claim to the directory, and the chain's
 //!   last file exists. A chain of an earlier process is verified first.
 //! - A new chain joins a history only if the cluster can send the changes since that history's last
-//!   file, or has merely compacted them.
+//!   file, or has merely compacted them and still has the same data.
 
 mod claim;
 mod clock;
+mod data_id;
 mod members;
 mod report;
 mod retention;
@@ -386,7 +387,8 @@ impl<'a> Follower<'a> {
             Ok(_) => full.revision >= end.base.revision,
             Err(Setback::Member(error)) if error.api().is_some_and(is_final) => {
                 let is_compacted = error.api() == Some(ApiError::Compacted);
-                is_compacted && is_same_cluster && full.index >= end.base.index
+                let may_continue = is_compacted && is_same_cluster && full.index >= end.base.index;
+                may_continue && !data_id::differs(end.path(), &mut self.members, full).await?
             }
             Err(setback) => return Err(setback),
         };

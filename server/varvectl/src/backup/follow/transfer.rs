@@ -74,6 +74,14 @@ impl Transfer {
         })
     }
 
+    /// Returns the chunks in order, and `None` after the last one.
+    pub(super) async fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, Setback> {
+        if !self.first.is_empty() {
+            return Ok(Some(std::mem::take(&mut self.first)));
+        }
+        Ok(self.snapshot.next().await?.map(|chunk| chunk.to_vec()))
+    }
+
     /// Downloads the rest of the snapshot to `path`, and makes the file durable. Returns the
     /// finished stream, whose connection the next snapshot may reuse.
     pub(super) async fn save(mut self, path: &Path) -> Result<Snapshot, Setback> {
