@@ -55,6 +55,13 @@ pub enum OpenMode {
     CreateNew,
 }
 
+/// The identity of a file, which stays the same under any name: its device and its inode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FileId {
+    device: u64,
+    inode: u64,
+}
+
 /// A file system.
 pub trait Disk: Send + Sync + std::fmt::Debug {
     /// Returns the name that selects this I/O implementation in `--disk`.
@@ -85,6 +92,19 @@ pub trait Disk: Send + Sync + std::fmt::Debug {
     /// # Errors
     /// Returns the operating system's error as [`DiskError::Io`].
     fn exists(&self, path: &Path) -> Result<bool>;
+
+    /// Returns the identity of the file or directory at `path`, or `None` if there is none. The
+    /// default suits a disk that cannot tell files apart.
+    ///
+    /// # Errors
+    /// Returns the operating system's error as [`DiskError::Io`].
+    fn file_id(&self, path: &Path) -> Result<Option<FileId>> {
+        let same = FileId {
+            device: 0,
+            inode: 0,
+        };
+        Ok(self.exists(path)?.then_some(same))
+    }
 
     /// Returns the sorted names of the files in `dir`, and of the directories if the disk has
     /// them.

@@ -4,16 +4,18 @@
 use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use rustix::fs::{AtFlags, StatxFlags, fstatfs, statx};
+use rustix::fs::{AtFlags, CWD, StatxFlags, fstatfs, makedev, statx};
+use rustix::io::Errno;
 
 use super::map::Region;
 use super::{
-    BLOCK_BYTES, Disk, DiskError, File, Map, OpenMode, Result, align, free_space, segment_lock,
+    BLOCK_BYTES, Disk, DiskError, File, FileId, Map, OpenMode, Result, align, free_space,
+    segment_lock,
 };
 use crate::mutations::{Mutation, is_on};
 use crate::tuning::{GROWTH_ROOM_BYTES, OVERWRITE_ROOM_BYTES};
@@ -52,6 +54,17 @@ impl Disk for PsyncDisk {
             .map_err(|e| DiskError::io("look up", path, 0, e))
     }
 
+    fn file_id(&self, path: &Path) -> Result<Option<FileId>> {
+        use io::ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
+        match look_up(path) {
+            Ok(id) => Ok(Some(id)),
+            Err(e) if matches!(e.kind(), NotFound | NotADirectory | StaleNetworkFileHandle) => {
+                Ok(None)
+            }
+            Err(e) => Err(DiskError::io("look up", path, 0, e)),
+        }
+    }
+
     fn list(&self, dir: &Path) -> Result<Vec<String>> {
         let fail = |e| DiskError::io("list", dir, 0, e);
         let mut names = Vec::new();
@@ -86,6 +99,23 @@ impl Disk for PsyncDisk {
 
     fn free_bytes(&self, dir: &Path) -> u64 {
         free_space::free_bytes(dir).unwrap_or(u64::MAX)
+    }
+}
+
+/// Returns the identity of a file. Does not ask for its times, because from Linux 6.13 on the next
+/// write would then have to update the inode.
+fn look_up(path: &Path) -> io::Result<FileId> {
+    match statx(CWD, path, AtFlags::empty(), StatxFlags::INO) {
+        Ok(about) => Ok(FileId {
+            device: makedev(about.stx_dev_major, about.stx_dev_minor),
+            inode: about.stx_ino,
+        }),
+        // Before Linux 4.11, or forbidden.
+        Err(Errno::NOSYS | Errno::PERM) => path.metadata().map(|about| FileId {
+            device: about.dev(),
+            inode: about.ino(),
+        }),
+        Err(error) => Err(error.into()),
     }
 }
 

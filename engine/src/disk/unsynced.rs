@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::psync::PsyncDisk;
-use super::{Disk, File, Map, OpenMode, Result};
+use super::{Disk, File, FileId, Map, OpenMode, Result};
 use crate::forward::forward;
 
 /// Files that are never synced.
@@ -25,6 +25,10 @@ impl Disk for UnsyncedDisk {
 
     fn exists(&self, path: &Path) -> Result<bool> {
         PsyncDisk.exists(path)
+    }
+
+    fn file_id(&self, path: &Path) -> Result<Option<FileId>> {
+        PsyncDisk.file_id(path)
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<String>> {

@@ -21,7 +21,7 @@ use std::time::Duration;
 use io_uring::{IoUring, Probe, opcode, squeue, types};
 
 use super::psync::{PsyncDisk, SystemFile};
-use super::{Disk, DiskError, File, Map, OpenMode, Result};
+use super::{Disk, DiskError, File, FileId, Map, OpenMode, Result};
 use crate::forward::forward;
 use crate::sync::lock;
 
@@ -107,6 +107,7 @@ impl Disk for UringDisk {
 
     forward! { names:
         fn exists(&self, path: &Path) -> Result<bool>;
+        fn file_id(&self, path: &Path) -> Result<Option<FileId>>;
         fn list(&self, dir: &Path) -> Result<Vec<String>>;
         fn create_dir(&self, dir: &Path) -> Result<()>;
         fn rename(&self, from: &Path, to: &Path) -> Result<()>;

@@ -14,8 +14,8 @@ pub enum WalError {
     /// A disk operation failed.
     #[error("log: {0}")]
     Disk(#[from] DiskError),
-    /// There is no room for the group or for the next segment, or too many files are open. The
-    /// same group can be committed later.
+    /// There is no room for the group or for the next segment, too many files are open, or an
+    /// [anchored](super::Anchors) file is gone. The same group can be committed later.
     #[error("log: {0}; {remedy}", remedy = remedy(.0))]
     NoSpace(DiskError),
     /// An earlier write or sync failed. The log takes no more writes until it is reopened.
@@ -79,6 +79,9 @@ pub enum WalError {
 fn remedy(error: &DiskError) -> &'static str {
     if error.is_too_many_files() {
         return "raise the limit of open files";
+    }
+    if error.is_not_found() {
+        return "put the file back";
     }
     "free some space on the disk of the log"
 }

@@ -7,6 +7,7 @@ use std::sync::{Arc, RwLock};
 use std::time::Instant;
 
 use super::WalConfig;
+use super::anchors::Anchors;
 use super::error::{Result, WalError};
 use super::group::{Group, check_size};
 use super::lending::Lending;
@@ -22,7 +23,7 @@ use super::stats::WalStats;
 use super::types::{FIRST_LSN, Identity, Lsn};
 use super::zeroing::Zeroing;
 use crate::activity::Activity;
-use crate::disk::{AlignedBuf, BLOCK_BYTES, Disk, DiskError};
+use crate::disk::{AlignedBuf, BLOCK_BYTES, Disk};
 use crate::mutations::{Mutation, is_on};
 
 /// Divisor of the segment size that gives the low-space threshold. The log reports low space if the current
@@ -77,13 +78,15 @@ pub struct Wal {
     last_kind: u8,
     /// The error that stopped the log.
     poison: Option<String>,
-    /// Whether the last write or change of segments failed because the disk was full.
+    /// Whether the last write or change of segments failed because the disk was full, or an anchored
+    /// file was gone.
     is_full: bool,
     /// The bytes at the end of each segment that only [`Wal::release_early`] may use.
     kept_bytes: u64,
     /// A reusable buffer for the log's internal records: durability markers and end-of-segment records.
     own: Group,
     zeroing: Zeroing,
+    anchors: Option<Arc<Anchors>>,
 }
 
 impl std::fmt::Debug for Wal {
@@ -201,6 +204,7 @@ impl Wal {
             kept_bytes: 0,
             own: Group::new(),
             zeroing: Zeroing::default(),
+            anchors: None,
             active,
         };
         wal.pool.prepare_ahead(wal.active.number + 1, wal.end);
@@ -244,6 +248,24 @@ impl Wal {
         let names = disk.list(dir)?;
         let numbers = names.iter().filter_map(|name| number_of(name, "wal"));
         Ok(numbers.min().is_none_or(|first| first == 1))
+    }
+
+    /// Makes each later commit fail with [`WalError::NoSpace`] while the active segment, or the store
+    /// of `anchors`, is not under its name.
+    ///
+    /// # Errors
+    /// [`WalError::Disk`] if one of them is gone already.
+    pub fn anchor(&mut self, anchors: Arc<Anchors>) -> Result<()> {
+        anchors.set_segment(&self.active.path)?;
+        self.anchors = Some(anchors);
+        Ok(())
+    }
+
+    /// Fails while an anchored file is gone. The log's paths may then name the files of another
+    /// log, so it must not create or remove any.
+    fn check_anchors(&self) -> Result<()> {
+        let checked = self.anchors.as_ref().map_or(Ok(()), |it| it.check());
+        checked.map_err(WalError::NoSpace)
     }
 
     /// Keeps `bytes` at the end of each segment for the group of an [`EarlyRelease`].
@@ -332,8 +354,10 @@ impl Wal {
             }
         });
         self.stats.writing.store(0, Ordering::Relaxed);
-        self.is_full = written.as_ref().is_err_and(DiskError::is_no_space);
-        written.map_err(|error| no_space(error.into()))?;
+        let written = written.map_err(|error| no_space(error.into()));
+        let written = written.and_then(|()| self.check_anchors());
+        self.is_full = matches!(written, Err(WalError::NoSpace(_)));
+        written?;
         self.stats
             .sync_us
             .record(started.elapsed().as_micros() as u64);
@@ -365,6 +389,7 @@ impl Wal {
     /// Starts the next segment, with room for a record group of `bytes`.
     fn rotate(&mut self, bytes: u64) -> Result<()> {
         let _busy = Activity::LogSegment.begin();
+        self.check_anchors()?;
         let room = HEADER_BYTES + bytes + self.kept_bytes + BLOCK_BYTES as u64;
         // The next segment must exist before this one is sealed.
         let next = self.pool.take(self.active.number + 1, room);
@@ -374,6 +399,9 @@ impl Wal {
         }
         segment.base_lsn = self.end;
         write_header(&segment, self.version, self.identity, self.prev_crc).map_err(no_space)?;
+        if let Some(anchors) = &self.anchors {
+            (anchors.set_segment(&segment.path)).map_err(WalError::NoSpace)?;
+        }
         self.stats.syncs.fetch_add(1, Ordering::Relaxed);
         self.active = Arc::new(segment);
         self.last_kind = 0;
@@ -417,7 +445,9 @@ impl Wal {
 
     /// Tries again to prepare the next segment, after the disk was full.
     pub(super) fn retry_space(&mut self) {
-        self.pool.retry(self.active.number + 1, self.end);
+        if self.check_anchors().is_ok() {
+            self.pool.retry(self.active.number + 1, self.end);
+        }
         self.note_space();
     }
 
@@ -428,6 +458,9 @@ impl Wal {
 
     /// [Lends](super::lending) some disk space to the store.
     pub(super) fn lend_room(&mut self) {
+        if self.check_anchors().is_err() {
+            return;
+        }
         let Some(lending) = &self.lending else { return };
         self.pool.prepare_ahead(self.active.number + 1, self.end);
         self.pool.await_next(self.end);
@@ -493,6 +526,9 @@ impl Wal {
     /// cannot be removed now is tried again at the next release. The owner of the log must check
     /// that its store's last checkpoint needs none of them.
     pub fn release(&mut self, lsn: Lsn) {
+        if self.check_anchors().is_err() {
+            return;
+        }
         let released: Vec<_> = {
             let mut segments = self.shared.write();
             let successors = segments.iter().skip(1);

@@ -14,7 +14,10 @@
 //! 4. After a failed write or sync, the log rejects all writes ([`WalError::Latched`]). If the disk
 //!    is only full, the log resumes once there is room ([`WalError::NoSpace`]): with the whole
 //!    group that failed, or with another one in its place.
+//! 5. A log with [`Anchors`] acknowledges no group that the next start would not find by name. It
+//!    waits for its files to return, as it waits for room.
 
+mod anchors;
 mod error;
 mod group;
 pub mod inspect;
@@ -34,6 +37,7 @@ mod types;
 mod writer;
 mod zeroing;
 
+pub use anchors::Anchors;
 pub use error::{Result, WalError};
 pub use group::Group;
 pub use log::{Committed, EarlyRelease, Wal};
@@ -41,6 +45,7 @@ pub use reader::WalReader;
 pub use record::{FIRST_MAX_PAYLOAD_BYTES, MAX_GROUP_BYTES, MAX_KIND, MAX_PAYLOAD_BYTES};
 pub use recovery::Recovered;
 pub use scrub::{LogScrub, LogScrubStep};
+pub use segment::{is_segment_name, is_spare_name};
 pub(crate) use segment_pool::GROWING_FREE_DIVISOR;
 pub use stats::{Histogram, WalStats};
 pub use types::{Case, FIRST_LSN, Identity, Lsn};

@@ -161,6 +161,16 @@ pub(super) fn spare_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:016}.spare"))
 }
 
+/// Returns whether a log gives its segments such a file name.
+pub fn is_segment_name(name: &str) -> bool {
+    number_of(name, "wal").is_some()
+}
+
+/// Returns whether a log gives its spare segments such a file name.
+pub fn is_spare_name(name: &str) -> bool {
+    number_of(name, "spare").is_some()
+}
+
 /// Returns the number in the name of a segment file with the extension `kind`.
 pub(super) fn number_of(name: &str, kind: &str) -> Option<u64> {
     let digits = name.strip_suffix(kind)?.strip_suffix('.')?;

@@ -89,6 +89,7 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
         }
     };
     files.set_named(replayed.marker.store);
+    wal.anchor(Arc::clone(&files.anchors))?;
     let store = fit_to_log(store, &replayed)?;
     let engine = Some(store.backend().name().to_owned());
     if owner.is_restored() {

@@ -16,12 +16,13 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use varve_engine::backend::{Backend, memory};
 use varve_engine::btree;
 use varve_engine::disk::{Disk, DiskError, OpenMode};
+use varve_engine::wal::Anchors;
 
 use crate::config::{Config, StoreOpener};
 use crate::error::RaftError;
@@ -58,6 +59,11 @@ pub(crate) struct StoreFiles {
     /// The number of the current store file, according to the log's newest durable marker record. 0
     /// before the log was read.
     named: Arc<AtomicU64>,
+    /// Whether the engine keeps the file or directory of an open store. An engine from another crate
+    /// may replace its file.
+    keeps_its_file: Arc<AtomicBool>,
+    /// The current store and the log's active segment, which must keep their names.
+    pub(crate) anchors: Arc<Anchors>,
 }
 
 impl StoreFiles {
@@ -65,6 +71,8 @@ impl StoreFiles {
     pub(crate) fn new(directory: PathBuf, disk: Arc<dyn Disk>, opener: StoreOpener) -> Self {
         Self {
             directory,
+            anchors: Arc::new(Anchors::new(disk.clone())),
+            keeps_its_file: Arc::default(),
             disk,
             opener,
             retired: Arc::default(),
@@ -81,6 +89,11 @@ impl StoreFiles {
 
     /// Records that the log durably names store `number` as the current one.
     pub(crate) fn set_named(&self, number: u64) {
+        if self.keeps_its_file.load(Ordering::SeqCst) {
+            self.anchors.set_store(&self.path(number));
+        } else {
+            self.anchors.set_store(&self.directory);
+        }
         self.named.store(number, Ordering::SeqCst);
     }
 
@@ -104,7 +117,10 @@ impl StoreFiles {
 
     /// Opens a store, or creates it.
     pub(crate) fn open(&self, number: u64) -> Result<Arc<dyn Backend>, RaftError> {
-        let backend = (self.opener)(&self.path(number))?;
+        let path = self.path(number);
+        let backend = (self.opener)(&path)?;
+        let keeps = backend.name() == btree::NAME || path.is_dir();
+        self.keeps_its_file.store(keeps, Ordering::SeqCst);
         self.disk.sync_dir(&self.directory)?;
         Ok(backend)
     }

@@ -315,6 +315,14 @@ impl NodeHandle {
         self.shared.note_damage(found);
     }
 
+    /// Describes the file of the log or the store that has lost its name, if there is one. The log
+    /// takes no writes meanwhile. Blocks on the disk.
+    pub fn vanished_file(&self) -> Option<String> {
+        let checked = self.shared.files.anchors.check();
+        let (_, path, _, why) = checked.err()?.into_parts();
+        Some(format!("{}: {why}", path.display()))
+    }
+
     /// Makes this member avoid leadership from now on, in favour of undamaged members, because
     /// healing members copy the leader's store.
     pub fn avoid_leading(&self) {

@@ -289,6 +289,7 @@ impl<'c> Start<'c> {
         running.data_dir = Some(self.data_dir);
         running.created = self.is_new.then(Instant::now);
         running.watch_healing(self.began);
+        running.watch_files();
         if self.config.auto_heal {
             running.watch_corruption();
         }

@@ -12,7 +12,7 @@ use super::node::RunningNode;
 use crate::config::{Config, Url};
 use crate::runtime::task::boxed;
 use crate::service::{Service, encoded, propose_own};
-use crate::tuning::{LEAVE_RETRY_INTERVAL, PUBLISH_RETRY_INTERVAL};
+use crate::tuning::{FILE_CHECK_INTERVAL, LEAVE_RETRY_INTERVAL, PUBLISH_RETRY_INTERVAL};
 
 impl RunningNode {
     /// Logs when the replacement of a damaged member is promoted to voter.
@@ -42,6 +42,21 @@ impl RunningNode {
                 "its state differs from that of a majority of the members (alarm CORRUPT)"
                     .to_owned(),
             );
+        }));
+    }
+
+    /// Reports a file of the log or the store as damaged once it has lost its name. The log refuses
+    /// writes by itself. With this report, the member also heals, even if it is idle.
+    pub(super) fn watch_files(&mut self) {
+        let node = self.node.handle().clone();
+        self.tasks.spawn(boxed(async move {
+            while node.found_damage().is_none() {
+                tokio::time::sleep(FILE_CHECK_INTERVAL).await;
+                let node = node.clone();
+                let check = move || node.vanished_file().map(|found| node.report_damage(found));
+                // The task fails only while the runtime shuts down.
+                let _ = tokio::task::spawn_blocking(check).await;
+            }
         }));
     }
 

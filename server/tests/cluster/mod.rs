@@ -37,4 +37,5 @@ mod token_key;
 mod transfer;
 mod v2;
 mod v2_prefix;
+mod vanished;
 mod versions;

@@ -22,7 +22,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{Disk, DiskError, File, OpenMode, Result};
+use super::{Disk, DiskError, File, FileId, OpenMode, Result};
 use crate::mutations::{Mutation, is_on};
 use crate::threads::{Mutex, MutexGuard, lock};
 
@@ -269,6 +269,14 @@ impl Disk for SimDisk {
     fn exists(&self, path: &Path) -> Result<bool> {
         let state = self.lock();
         Ok(state.names.contains_key(path) || state.has_dir(path))
+    }
+
+    fn file_id(&self, path: &Path) -> Result<Option<FileId>> {
+        let inode = self.lock().find(path).ok();
+        Ok(inode.map(|inode| FileId {
+            device: 0,
+            inode: inode as u64,
+        }))
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<String>> {

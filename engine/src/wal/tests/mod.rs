@@ -7,6 +7,7 @@ use super::*;
 use crate::disk::sim::Rng;
 use crate::disk::{Disk, File, OpenMode, SimDisk};
 
+mod anchors;
 mod cases;
 mod crash;
 mod faults;

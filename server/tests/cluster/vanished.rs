@@ -1,0 +1,98 @@
+//! Members whose files are removed, renamed or replaced while they run.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use crate::common::damage::{files, known, wait_healed, wait_published};
+use crate::common::{Cluster, Member, PATIENCE, get, put, run_varvectl, wait_until};
+
+fn replace_by_copy(path: &Path) {
+    let former = path.with_extension("former");
+    fs::rename(path, &former).unwrap();
+    let copied = Command::new("cp").arg("-a").arg(former).arg(path).status();
+    assert!(copied.unwrap().success());
+}
+
+const LOSSES: [fn(&Member); 5] = [
+    |it| fs::remove_dir_all(&it.data_dir).unwrap(),
+    |it| fs::remove_dir_all(it.files().join("wal")).unwrap(),
+    |it| fs::remove_file(&files(&it.files(), ".db")[0]).unwrap(),
+    |it| replace_by_copy(&it.data_dir),
+    |it| replace_by_copy(&files(&it.files(), ".db")[0]),
+];
+
+fn takes_write(member: &Member) -> bool {
+    let endpoint = member.endpoint();
+    run_varvectl(&[
+        "--endpoints",
+        &endpoint,
+        "--command-timeout=1s",
+        "put",
+        "late",
+        "1",
+    ])
+    .2 == Some(0)
+}
+
+#[tokio::test]
+async fn a_sole_member_without_its_files_takes_no_write_and_still_gives_a_snapshot() {
+    for lose in LOSSES {
+        let cluster = Cluster::start(1, &[]);
+        let member = &cluster.members[0];
+        put(&cluster.client(), "early", "1").await.unwrap();
+        lose(member);
+        assert!(!takes_write(member));
+        member.wait_for_log("removed, renamed or replaced");
+        assert!(
+            member
+                .get("/health")
+                .1
+                .contains("removed, renamed or replaced")
+        );
+        assert_eq!(get(&cluster.client(), "early").await.unwrap(), "1");
+        let file = cluster.path().join("saved");
+        let endpoint = member.endpoint();
+        let saved = run_varvectl(&[
+            "--endpoints",
+            &endpoint,
+            "snapshot",
+            "save",
+            file.to_str().unwrap(),
+        ]);
+        assert_eq!(saved.2, Some(0), "{saved:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_sole_member_takes_writes_again_once_its_directory_is_back() {
+    let mut cluster = Cluster::start(1, &[]);
+    let member = &cluster.members[0];
+    let away = cluster.path().join("away");
+    fs::rename(&member.data_dir, &away).unwrap();
+    assert!(!takes_write(member));
+    fs::rename(&away, &member.data_dir).unwrap();
+    wait_until("it takes a write", || takes_write(member));
+    cluster.members[0].kill();
+    cluster.spawn(0);
+    cluster.wait_healthy();
+    assert_eq!(get(&cluster.client(), "late").await.unwrap(), "1");
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_leader_without_its_files_heals() {
+    for lose in LOSSES {
+        let cluster = Cluster::start(3, &[]);
+        wait_published(&cluster).await;
+        put(&cluster.client(), "early", "1").await.unwrap();
+        let index = cluster.leader().await;
+        let former = known(&cluster, index).await.id;
+        lose(&cluster.members[index]);
+        wait_until("it takes a write", || {
+            takes_write(&cluster.members[(index + 1) % 3])
+        });
+        wait_healed(&cluster, index, former, PATIENCE).await;
+        cluster.assert_same_state().await;
+    }
+}
