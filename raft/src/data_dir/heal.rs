@@ -21,22 +21,21 @@
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use varve_engine::backend::scrub::BOOKMARK_FILE;
 use varve_engine::disk::Disk;
 use varve_engine::mvcc::Store;
 use varve_engine::wal::Identity;
 
 use crate::config::Config;
 use crate::data_dir;
+use crate::data_dir::layout::is_file_of_log;
 use crate::data_dir::member_file::{self, MEMBER_FILE, Owner};
 use crate::data_dir::meta;
 use crate::data_dir::store_files::StoreFiles;
-use crate::data_dir::summary_file::SUMMARY_FILE;
 use crate::data_dir::whole_file;
 use crate::error::RaftError;
 use crate::membership::Membership;
 use crate::membership::identity;
-use crate::paths::{HEALING_FILE, LEASE_FILE, REMOVED, SET_ASIDE};
+use crate::paths::{HEALING_FILE, REMOVED, SET_ASIDE};
 
 const FIRST_LINE: &str = "varve healing 1";
 /// Maximum number of quarantine directories, each with the corrupt files from one automatic repair. At this
@@ -233,8 +232,9 @@ pub fn set_removed_aside(config: &Config) -> Result<(), RaftError> {
         for part in parts(config, REMOVED).iter().rev() {
             if disk.exists(&part.to)? {
                 let names = disk.list(&part.to)?;
-                for name in names.iter().filter(|name| (part.has)(name)) {
-                    disk.remove(&part.to.join(name))?;
+                let paths = names.iter().map(|name| part.to.join(name));
+                for path in paths.filter(|path| (part.has)(path)) {
+                    disk.remove(&path)?;
                 }
                 disk.sync_dir(&part.to)?;
             }
@@ -252,7 +252,7 @@ pub fn had_member(config: &Config) -> Result<bool, RaftError> {
 struct FileGroup {
     from: PathBuf,
     to: PathBuf,
-    has: fn(&str) -> bool,
+    has: fn(&Path) -> bool,
 }
 
 /// Returns the groups of a member's files, in the order in which to move them. The member file is
@@ -265,24 +265,22 @@ fn parts(config: &Config, directory: &str) -> [FileGroup; 3] {
             Some(dir) => dir.join(directory),
             None => target.join("wal"),
         },
-        has: |name| {
-            name.ends_with(".wal")
-                || name.ends_with(".spare")
-                || [SUMMARY_FILE, BOOKMARK_FILE, LEASE_FILE].contains(&name)
-        },
+        has: is_file_of_log,
     };
     let in_data_dir = |has| FileGroup {
         from: config.data_dir.clone(),
         to: target.clone(),
         has,
     };
-    let is_member =
-        |name: &str| name == MEMBER_FILE || name == whole_file::temporary_name(MEMBER_FILE);
-    [
-        log,
-        in_data_dir(|name| name.starts_with("store-")),
-        in_data_dir(is_member),
-    ]
+    [log, in_data_dir(is_store), in_data_dir(is_member_file)]
+}
+
+fn is_store(path: &Path) -> bool {
+    (path.file_name()).is_some_and(|name| name.as_encoded_bytes().starts_with(b"store-"))
+}
+
+fn is_member_file(path: &Path) -> bool {
+    path.ends_with(MEMBER_FILE) || path.ends_with(whole_file::temporary_name(MEMBER_FILE))
 }
 
 /// Moves all files of a member into the subdirectory `directory` of their current location.
@@ -318,7 +316,7 @@ fn move_files(disk: &dyn Disk, FileGroup { from, to, has }: &FileGroup) -> Resul
         return Ok(());
     }
     let mut names = disk.list(from)?;
-    names.retain(|name| has(name));
+    names.retain(|name| has(&from.join(name)));
     if names.is_empty() {
         return Ok(());
     }

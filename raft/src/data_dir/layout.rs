@@ -18,10 +18,14 @@ use std::io::{self, ErrorKind::CrossesDevices, ErrorKind::ResourceBusy};
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
+use varve_engine::backend::scrub::BOOKMARK_FILE;
+use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::disk::psync::{PsyncDisk, create_dirs};
+use varve_engine::wal::{is_segment_name, is_spare_name};
 
 use crate::data_dir::member_file::{self, MEMBER_FILE};
-use crate::paths::{HEALING_FILE, REMOVED, SET_ASIDE};
+use crate::data_dir::summary_file::SUMMARY_FILE;
+use crate::paths::{HEALING_FILE, LEASE_FILE, REMOVED, SET_ASIDE};
 pub use crate::paths::{MEMBER_DIR, member_dir};
 
 /// The name of the lock file that keeps a second process out of a data directory.
@@ -77,6 +81,20 @@ impl Layout {
         }
         Self::Empty
     }
+}
+
+/// Returns whether `path` is one of the node's files in the directory of its log. Other programs may
+/// have files there too.
+pub fn is_file_of_log(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let is_beside_log = [SUMMARY_FILE, BOOKMARK_FILE, LEASE_FILE].contains(&&*name);
+    (is_segment_name(&name) || is_spare_name(&name) || is_beside_log) && !path.is_dir()
+}
+
+/// Returns whether a data directory has a restored or imported member that has never started.
+pub fn has_unused_restore(data_dir: &Path) -> bool {
+    let path = data_dir.join(MEMBER_DIR).join(MEMBER_FILE);
+    member_file::read(&FrozenDisk, &path).is_ok_and(|owner| owner.is_restored())
 }
 
 /// Takes the next step from the flat layout to the nested one, durably. Returns whether there was one.

@@ -7,9 +7,10 @@
 use std::path::{Path, PathBuf};
 
 use varve_engine::disk::Disk;
-use varve_engine::wal::{Case, Identity, WalError};
+use varve_engine::wal::{Case, Identity, WalError, is_segment_name};
 
 use crate::config::Config;
+use crate::data_dir::layout::is_file_of_log;
 use crate::data_dir::member_file::Owner;
 use crate::error::RaftError;
 use crate::paths::LEASE_FILE;
@@ -105,7 +106,7 @@ pub(super) fn explain(config: &Config, own: Identity, error: WalError) -> RaftEr
 
 /// Returns whether a directory has segments of a log.
 fn has_log(disk: &dyn Disk, dir: &Path) -> Result<bool, RaftError> {
-    Ok(disk.exists(dir)? && disk.list(dir)?.iter().any(|name| name.ends_with(".wal")))
+    Ok(disk.exists(dir)? && disk.list(dir)?.iter().any(|name| is_segment_name(name)))
 }
 
 /// Returns whether two paths lead to the same directory, also through links.
@@ -123,8 +124,7 @@ fn is_same(one: &Path, other: &Path) -> bool {
 pub(crate) fn remove_lease_file(config: &Config) -> Result<(), RaftError> {
     let directory = wal_dir(config);
     let path = directory.join(LEASE_FILE);
-    // A folder of that name belongs to another program.
-    if config.disk.exists(&path)? && !path.is_dir() {
+    if config.disk.exists(&path)? && is_file_of_log(&path) {
         config.disk.remove(&path)?;
         config.disk.sync_dir(&directory)?;
     }

@@ -31,7 +31,12 @@ fn config_on(disk: SimDisk) -> Config {
     let mut config = Config::new("/data", disk, Arc::new(open));
     config.name = "n1".to_owned();
     config.advertise_peer_urls = vec!["http://h:1".to_owned()];
-    for file in ["wal/1.wal", "wal/2.wal", "store-000001.db", "lock"] {
+    for file in [
+        "wal/0000000000000001.wal",
+        "wal/0000000000000002.wal",
+        "store-000001.db",
+        "lock",
+    ] {
         put(&config, file, file);
     }
     let owner = Owner {
@@ -95,7 +100,10 @@ fn healing_moves_all_files_of_the_damaged_member_aside_and_deletes_none() {
     assert_eq!(names(&config, "wal"), Vec::<String>::new());
     let aside = aside.file_name().unwrap().to_str().unwrap();
     assert_eq!(names(&config, aside), ["member", "store-000001.db"]);
-    assert_eq!(names(&config, &format!("{aside}/wal")), ["1.wal", "2.wal"]);
+    assert_eq!(
+        names(&config, &format!("{aside}/wal")),
+        ["0000000000000001.wal", "0000000000000002.wal"]
+    );
 
     healing.finish(&config, &members(healing.fresh_id)).unwrap();
     assert_eq!(Healing::under_way(&config).unwrap(), None);
@@ -124,7 +132,10 @@ fn healing_moves_no_file_aside_if_the_directory_sync_fails() {
         errno: 5,
     });
     healing.set_aside(&config).unwrap_err();
-    assert_eq!(names(&config, "wal"), ["1.wal", "2.wal"]);
+    assert_eq!(
+        names(&config, "wal"),
+        ["0000000000000001.wal", "0000000000000002.wal"]
+    );
     assert_eq!(
         names(&config, ""),
         ["healing", "lock", "member", "store-000001.db"]
@@ -138,8 +149,8 @@ fn healing_resumes_after_a_crash_at_any_step() {
     // Some files are moved already.
     let aside = config.data_dir.join(&healing.directory);
     config.disk.create_dir(&aside.join("wal")).unwrap();
-    let from = config.data_dir.join("wal/1.wal");
-    let to = aside.join("wal/1.wal");
+    let from = config.data_dir.join("wal/0000000000000001.wal");
+    let to = aside.join("wal/0000000000000001.wal");
     config.disk.rename(&from, &to).unwrap();
     healing.set_aside(&config).unwrap();
     assert_eq!(names(&config, ""), ["healing", "lock"]);
@@ -192,13 +203,16 @@ fn a_removed_members_files_are_set_aside_and_replace_those_of_an_earlier_removal
     set_removed_aside(&config).unwrap();
     assert_eq!(names(&config, ""), ["lock"]);
     assert_eq!(names(&config, "removed"), ["member", "store-000001.db"]);
-    assert_eq!(names(&config, "removed/wal"), ["1.wal", "2.wal"]);
-    for file in ["wal/3.wal", "store-000002.db", "member"] {
+    assert_eq!(
+        names(&config, "removed/wal"),
+        ["0000000000000001.wal", "0000000000000002.wal"]
+    );
+    for file in ["wal/0000000000000003.wal", "store-000002.db", "member"] {
         put(&config, file, file);
     }
     set_removed_aside(&config).unwrap();
     assert_eq!(names(&config, "removed"), ["member", "store-000002.db"]);
-    assert_eq!(names(&config, "removed/wal"), ["3.wal"]);
+    assert_eq!(names(&config, "removed/wal"), ["0000000000000003.wal"]);
     // Simulate a crash while a member's files were being set aside: some are in `removed/`, and the
     // rest are still in the data directory.
     let member = config.data_dir.join("removed/member");
@@ -209,7 +223,7 @@ fn a_removed_members_files_are_set_aside_and_replace_those_of_an_earlier_removal
     set_removed_aside(&config).unwrap();
     let all = ["member", "store-000002.db", "store-000003.db"];
     assert_eq!(names(&config, "removed"), all);
-    assert_eq!(names(&config, "removed/wal"), ["3.wal"]);
+    assert_eq!(names(&config, "removed/wal"), ["0000000000000003.wal"]);
 }
 
 #[test]
@@ -228,7 +242,10 @@ fn damaged_files_are_not_moved_aside_after_healing_is_cancelled() {
     healing.call_off(&config).unwrap();
     let refusal = healing.set_aside(&config).unwrap_err().to_string();
     assert!(refusal.contains("stay in place"), "{refusal}");
-    assert_eq!(names(&config, "wal"), ["1.wal", "2.wal"]);
+    assert_eq!(
+        names(&config, "wal"),
+        ["0000000000000001.wal", "0000000000000002.wal"]
+    );
 }
 
 #[test]
@@ -316,4 +333,26 @@ fn any_missing_log_segment_is_reported_as_damage_at_startup() {
         let is_known = error.is_damage() || matches!(error, RaftError::Inconsistent(_));
         assert!(is_known, "{error}");
     }
+}
+
+#[test]
+fn the_files_of_other_programs_stay_in_a_shared_log_directory() {
+    let top = tempfile::tempdir().unwrap();
+    let shared = top.path().join("shared");
+    std::fs::create_dir_all(shared.join("leases")).unwrap();
+    for name in [
+        "0000000000000001.wal",
+        "summary",
+        "app.db.wal",
+        "tyre.spare",
+    ] {
+        std::fs::write(shared.join(name), name).unwrap();
+    }
+    let mut config = config();
+    config.disk = Arc::new(PsyncDisk::new());
+    config.data_dir = top.path().join("data");
+    config.wal_dir = Some(shared.clone());
+    set_removed_aside(&config).unwrap();
+    let left = config.disk.list(&shared).unwrap();
+    assert_eq!(left, ["app.db.wal", "leases", "removed", "tyre.spare"]);
 }
