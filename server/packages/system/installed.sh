@@ -13,13 +13,17 @@ if [ ! -e /etc/etcd/etcd.conf ]; then
         "configure " | "1 ") install -D -m 644 /usr/share/varve/etcd.conf /etc/etcd/etcd.conf ;;
     esac
 fi
-if [ "$(dpkg-query --show --showformat '${db:Status-Status}' etcd-server 2>/dev/null)" = config-files ]; then
-    echo "varve: do not purge etcd-server: that would delete /var/lib/etcd and the user etcd." >&2
-fi
-# Only the unit of Debian's etcd named its data directory, and this package has replaced that unit.
-# Through the link, a moved member finds its data, and a node refuses to start on etcd's.
-if [ -d /var/lib/etcd/default/member ] && [ ! -e /var/lib/etcd/default.etcd ]; then
-    ln -sfT default /var/lib/etcd/default.etcd
+# This package replaces the unit of Debian's etcd, which named the member after its host. A drop-in
+# keeps that name. It is the first one, so that every other setting overrides it.
+has_run_debians_unit() {
+    dpkg-query --control-list etcd-server >/dev/null 2>&1 && [ ! -f /etc/systemd/system/etcd.service ] &&
+        { [ -d /var/lib/etcd/default/member ] || [ -e /usr/bin/etcd.former ]; }
+}
+if [ "$1 $2" = "configure " ] && has_run_debians_unit; then
+    mkdir -p /etc/systemd/system/etcd.service.d
+    printf '%s\n' "# From the unit of Debian's etcd-server." '[Service]' \
+        'Environment=ETCD_NAME=%H VARVE_DEFAULT_DATA_DIR=/var/lib/etcd/default' \
+        >/etc/systemd/system/etcd.service.d/00-etcd-server.conf
 fi
 [ -d /run/systemd/system ] || exit 0
 if [ -x /usr/bin/deb-systemd-helper ]; then
