@@ -20,11 +20,12 @@ use signal_hook::low_level::emulate_default_handler;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::sleep;
+use varve_migrate::service::Variables;
 
 use crate::config::{self, Called, Config, ConfigError, EXIT_START, GatewayConfig, Invocation};
 use crate::gateway;
 use crate::lifecycle::node::{Finding, NodeError, RunningNode};
-use crate::lifecycle::{address_space, formation, founder, open_files, orphans, systemd};
+use crate::lifecycle::{address_space, formation, founder, inquiry, open_files, orphans, systemd};
 use crate::members::FormerCluster;
 use crate::runtime::task::boxed;
 use crate::telemetry::logging::{Log, LogLevel, LogOptions, Output};
@@ -39,7 +40,6 @@ pub fn main() -> ExitCode {
     address_space::spare();
     let fatal_calls = varve_engine::disk::seccomp::avoid_fatal_calls();
     let called = Called::by(std::env::args_os().next().as_deref());
-    let text = |word: OsString| word.to_string_lossy().into_owned();
     let arguments: Vec<_> = std::env::args_os().skip(1).map(text).collect();
     #[cfg(feature = "mutations")]
     let arguments = switch_on_mutation(arguments);
@@ -47,21 +47,30 @@ pub fn main() -> ExitCode {
         return code;
     }
     match arguments.first().map(String::as_str) {
-        Some("gateway") => return gateway_main(called, &arguments[1..]),
+        Some("gateway") => gateway_main(called, &arguments[1..]),
         Some("move") => {
             let why =
                 "a move speaks gRPC, so it is a command of the other program: 'varve-etcd move'.";
-            return refuse(called, "--help", &ConfigError::Flag(why.to_owned()));
+            refuse(called, "--help", &ConfigError::Flag(why.to_owned()))
         }
         Some("grpc-proxy") => {
             let why = "Varve has no grpc-proxy. Give clients the members' addresses, or use \
                        'gateway start' for one address that leads to a live member.";
-            return refuse(called, "gateway --help", &ConfigError::Flag(why.to_owned()));
+            refuse(called, "gateway --help", &ConfigError::Flag(why.to_owned()))
         }
-        _ => {}
+        _ => node_main(called, arguments, &fatal_calls),
     }
+}
+
+fn text(word: OsString) -> String {
+    word.to_string_lossy().into_owned()
+}
+
+/// Runs a node. `fatal_calls` are the system calls that it must do without.
+fn node_main(called: Called, arguments: Vec<String>, fatal_calls: &[&str]) -> ExitCode {
     let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
-    let mut config = match config::load_as(called, &arguments, variables) {
+    let variables = Variables::from_iter(variables);
+    let mut config = match config::load_as(called, &arguments, variables.clone().into_iter()) {
         Ok(Invocation::Run(config)) => config,
         Ok(Invocation::Print(text)) => {
             print!("{text}");
@@ -69,6 +78,12 @@ pub fn main() -> ExitCode {
         }
         Err(error) => return refuse(called, "--help", &error),
     };
+    if variables.contains_key(varve_migrate::inquiry::VARIABLE) {
+        return match inquiry::answer(&config, arguments, variables) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => refuse(called, "--help", &ConfigError::Invalid(error.to_string())),
+        };
+    }
     run_logged(called, config.log_level, &config.log.clone(), || {
         for warning in &config.warnings {
             tracing::warn!("{warning}");

@@ -61,6 +61,9 @@ pub(crate) const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time after which a switch counts the client port of a member as hidden from its host.
 pub(crate) const MEMBER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Time that a unit gets to report the settings of its next start. It allows for a slow wrapper.
+pub(crate) const INQUIRY_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Backoff of a move after etcd has failed to answer.
 pub(crate) const ETCD_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 

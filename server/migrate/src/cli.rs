@@ -136,8 +136,10 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
 }
 
 fn import(args: ImportArgs) -> Result<String, MigrateError> {
-    let data_dir = args.data_dir;
-    let data_dir = data_dir.unwrap_or_else(|| PathBuf::from(format!("{}.varve", args.name)));
+    let data_dir = match args.data_dir {
+        Some(given) => given,
+        None => crate::location::find(format!("{}.varve", args.name).as_ref())?,
+    };
     let has_members = args.initial_cluster.is_some();
     let import = Import {
         from: args.from,

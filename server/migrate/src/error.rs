@@ -55,6 +55,9 @@ pub enum MigrateError {
         /// Why the snapshot file could not be read.
         source: SnapshotFileError,
     },
+    /// It is unclear which data directory is meant.
+    #[error(transparent)]
+    Location(#[from] crate::location::LocationError),
     /// A node did not send its data.
     #[error(transparent)]
     Client(#[from] ClientError),

@@ -16,6 +16,9 @@
 //! | [`paced`] | writes a large file without delaying a node on the same disk |
 //! | [`mistaken`] | recognizes files that users mistake for a snapshot |
 //! | `service` | the unit of systemd that runs the node, for a move and for `varvectl bundle` |
+//! | `inquiry` | asks that unit and its node for the settings of the next start |
+//! | `gift` | gives a node's directories to the user of that unit |
+//! | `location` | finds the data directory of a node |
 //!
 //! Both directions keep revisions, so clients can resume their watches. Memory use does not grow
 //! with the data.
@@ -29,9 +32,15 @@ mod etcd;
 mod export;
 #[doc(hidden)]
 pub mod flags;
+#[doc(hidden)]
+pub mod gift;
 mod import;
 #[doc(hidden)]
 pub mod in_place;
+#[doc(hidden)]
+pub mod inquiry;
+#[doc(hidden)]
+pub mod location;
 pub mod mistaken;
 pub mod new_member;
 pub mod output;

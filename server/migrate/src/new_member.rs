@@ -12,20 +12,19 @@ use varve_client::url_list::plain;
 use varve_engine::backend::{self, Compression, Options, compressed};
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::disk::psync::create_dirs;
-use varve_engine::wal::MAX_KIND;
 use varve_engine::wal::inspect::{self, Item};
-use varve_raft::layout::{FIXTURES, MEMBER_DIR, RESTORING};
+use varve_engine::wal::{MAX_KIND, is_segment_name, is_spare_name};
+use varve_raft::layout::{FIXTURES, MEMBER_DIR, RESTORING, is_file_of_log};
 use varve_raft::{Config, InitialCluster, InitialClusterError, Restored, parse_urls};
 
-use crate::service::Owner;
+use crate::etcd::wal::first_index;
+use crate::gift::Gift;
 
 const DIR_MODE: u32 = 0o700;
 /// Number of records in the log of a restored member that has never run: a marker and a hard state.
 const RESTORED_RECORDS: u32 = 2;
 /// The folders in a node's directories.
 const NODE_FOLDERS: [&str; 2] = [MEMBER_DIR, FIXTURES];
-/// The files in them, besides the segments of its log.
-const NODE_FILES: [&str; 3] = ["scrub", "summary", "leases"];
 
 /// The member to create.
 #[derive(Debug, Clone)]
@@ -103,8 +102,8 @@ impl NewMember {
         let wal_dir = wal_dir.filter(|dir| !dir.as_os_str().is_empty());
         let wal_dir = wal_dir.map(free_wal_dir).transpose()?;
         let is_new = !target.exists();
-        let folders = [&target].into_iter().chain(&wal_dir);
-        let gifts = Vec::from_iter(folders.filter_map(|it| Gift::of(it)));
+        let gift = Gift::if_due(&target, wal_dir.as_deref());
+        gift.as_ref().map(Gift::open_way).transpose()?;
         let unfinished = begin(&target)?;
         let member = target.join(MEMBER_DIR);
         // A log directory inside the member's directory is renamed together with it.
@@ -117,9 +116,7 @@ impl NewMember {
             config.wal_dir.clone_from(&log);
             let restored = fill(&config)?;
             put_in_place(&unfinished, &member)?;
-            for gift in &gifts {
-                (gift.give(&target)).map_err(io_failed("change the owner of", &gift.top))?;
-            }
+            gift.as_ref().map(Gift::give).transpose()?;
             Ok(restored)
         };
         let mut outcome = create();
@@ -193,51 +190,11 @@ pub(crate) fn offline_config(directory: &Path, engine: &'static str, values: Val
     Config::new(directory, Arc::new(PsyncDisk::new()), Arc::new(open_store))
 }
 
-/// The files that the user of the packaged service must get after root has filled a directory of that user.
-struct Gift {
-    owner: Owner,
-    /// The topmost directory that gets new files.
-    top: PathBuf,
-    is_new: bool,
-}
-
-impl Gift {
-    /// Returns the gift if root is about to fill `folder` in a directory of that user.
-    fn of(folder: &Path) -> Option<Self> {
-        let missing = folder.ancestors().take_while(|it| !it.exists()).last();
-        let around = Owner::of(missing.and_then(Path::parent).unwrap_or(folder)).ok()?;
-        if !rustix::process::geteuid().is_root() || around.user == 0 {
-            return None;
-        }
-        Some(Self {
-            owner: Owner::of_service().filter(|it| it.user == around.user)?,
-            top: missing.map_or(folder.canonicalize().ok(), |it| Some(it.into()))?,
-            is_new: missing.is_some(),
-        })
-    }
-
-    /// Gives the files to the user. Other programs may have files in an existing directory, unless it is
-    /// the data directory.
-    fn give(&self, data_dir: &Path) -> io::Result<()> {
-        if self.is_new {
-            return self.owner.take(&self.top);
-        }
-        let mut own = files_of_node(&self.top)?;
-        own.extend(Some(data_dir.canonicalize()?).filter(|it| it.starts_with(&self.top)));
-        own.iter().try_for_each(|it| self.owner.take(it))
-    }
-}
-
 /// Returns the entries that a node has made in its data directory or its log's directory.
 pub fn files_of_node(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let is_nodes = |path: &PathBuf| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if path.is_dir() {
-            return NODE_FOLDERS.contains(&&*name);
-        }
-        let number = name.strip_suffix(".wal").or(name.strip_suffix(".spare"));
-        number.is_some_and(|it| it.len() == 16 && it.bytes().all(|byte| byte.is_ascii_digit()))
-            || NODE_FILES.contains(&&*name)
+        let is_folder = path.is_dir() && NODE_FOLDERS.iter().any(|name| path.ends_with(name));
+        is_folder || is_file_of_log(path)
     };
     let paths = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
     paths
@@ -297,7 +254,7 @@ fn remove_unless_used(dir: &Path) -> bool {
     true
 }
 
-/// Returns the files of a log in a directory, which may be missing.
+/// Returns the segments of a log of Varve or etcd in a directory, which may be missing.
 pub(crate) fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -305,8 +262,9 @@ pub(crate) fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     };
     let paths = entries.map(|entry| Ok(entry?.path()));
     let is_log = |path: &PathBuf| {
-        let ending = path.extension().unwrap_or_default();
-        ending == "wal" || ending == "spare"
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let is_of_etcd = name.ends_with(".wal") && first_index(path).is_some();
+        is_segment_name(&name) || is_spare_name(&name) || is_of_etcd
     };
     paths
         .filter(|path| path.as_ref().map_or(true, is_log))
@@ -324,7 +282,10 @@ fn is_unused(path: &Path) -> bool {
     entries.is_ok_and(|mut all| all.all(|entry| entry.is_ok_and(|it| is_harmless(it.file_name()))))
 }
 
-fn io_failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> NewMemberError + use<> {
+pub(crate) fn io_failed(
+    action: &'static str,
+    path: &Path,
+) -> impl Fn(io::Error) -> NewMemberError + use<> {
     let path = path.to_owned();
     move |source| NewMemberError::Io {
         action,

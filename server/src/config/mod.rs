@@ -51,6 +51,7 @@ pub use port::Port;
 pub use tls::{PortTls, TlsSettings};
 pub use urls::{Scheme, Url, join};
 use varve_client::url_list::unquoted;
+use varve_migrate::location::{self, LocationError};
 use varve_protocol::EtcdVersion;
 use varve_raft::InitialCluster;
 
@@ -93,6 +94,7 @@ pub fn load_as(
     let path = path.map(PathBuf::from);
     let mut config = Config {
         called,
+        file: path.clone(),
         ..Config::default()
     };
     let from_file = match &path {
@@ -125,6 +127,9 @@ pub fn load_as(
         let setting = options::find(name);
         if setting.map_or(Ok(true), |setting| setting.take(&mut config, text))? {
             given.push(name);
+        }
+        if name == "engine" {
+            config.given_engine = Some(unquoted(text).to_owned()).filter(|it| !it.is_empty());
         }
         // If a setting is repeated, only its last value can cause a warning about a missing unit.
         let warning = setting.and_then(|it| it.unit_warning(text, is_in_file));
@@ -181,6 +186,8 @@ fn named_version(flags: &flags::Flags, mut environment: env::Environment) -> Etc
 #[derive(Debug, thiserror::Error)]
 enum DefaultsError {
     #[error(transparent)]
+    Location(#[from] LocationError),
+    #[error(transparent)]
     Discovery(#[from] discovery::DiscoveryConflict),
     #[error(transparent)]
     Join(#[from] formation::JoinFlagError),
@@ -192,12 +199,17 @@ enum DefaultsError {
     InitialCluster(#[from] varve_raft::InitialClusterError),
 }
 
+fn data_dir(config: &Config, given: &[&str]) -> Result<PathBuf, LocationError> {
+    let configured = config.default_data_dir.as_deref();
+    if given.contains(&"data-dir") && !config.data_dir.as_os_str().is_empty() {
+        return location::confirm(&config.data_dir, configured);
+    }
+    location::find(configured.unwrap_or(&config.called.data_dir(&config.name)))
+}
+
 /// Sets defaults that depend on other settings.
 fn finish(config: &mut Config, given: &[&str]) -> Result<(), DefaultsError> {
-    if !given.contains(&"data-dir") || config.data_dir.as_os_str().is_empty() {
-        let default = config.default_data_dir.clone();
-        config.data_dir = default.unwrap_or_else(|| config.called.data_dir(&config.name));
-    }
+    config.data_dir = data_dir(config, given)?;
     if config.max_request_bytes > validate::MAX_REQUEST_BYTES {
         config.warnings.push(format!(
             "using --max-request-bytes {} instead of {}: a larger request does not fit into a \

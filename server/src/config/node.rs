@@ -29,6 +29,10 @@ pub struct Config {
     /// The data directory if no other is set (`--default-data-dir`).
     pub(super) default_data_dir: Option<PathBuf>,
     pub wal_dir: Option<PathBuf>,
+    /// The path of `--config-file`.
+    pub(crate) file: Option<PathBuf>,
+    /// The value of `--engine` as it was given, which may be the path of a library.
+    pub(crate) given_engine: Option<String>,
     pub listen_client_urls: Vec<Url>,
     pub listen_client_http_urls: Vec<Url>,
     pub listen_peer_urls: Vec<Url>,

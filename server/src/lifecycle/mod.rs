@@ -10,7 +10,7 @@
 //! the cluster's quota and warns before it is used up. In a container, [`orphans`] removes zombies.
 //! `takeover` replaces a member of etcd, and [`rehearsal`] tries that start beforehand. `own_urls` keeps a
 //! copy of a member away from its cluster. [`open_files`] and `address_space` deal with the limits of
-//! the process.
+//! the process. `inquiry` tells a tool the settings of a start.
 
 pub(crate) mod address_space;
 mod agreement;
@@ -23,6 +23,7 @@ mod force_new_cluster;
 pub(crate) mod formation;
 pub(crate) mod founder;
 pub mod heal;
+pub(crate) mod inquiry;
 pub mod join;
 pub mod node;
 pub mod open_files;

@@ -7,7 +7,9 @@ use std::process::{Child, Command, Stdio};
 
 use varve_protocol::ETCD_VERSION;
 
-use crate::common::{Cluster, free_port, get, http_get, put, send_signal, varvectl, wait_until};
+use crate::common::{
+    Cluster, free_port, get, http_get, put, run_to_end, send_signal, varvectl, wait_until,
+};
 
 /// The programs as a package of etcd installs them.
 struct Installed {
@@ -146,6 +148,39 @@ fn a_node_started_as_etcd_reports_versions_and_exits_on_signals_like_etcd() {
             version.ends_with(r#"","etcdcluster":"3.6.0","storage":"3.6.0"}"#),
             "{version}"
         );
+    }
+}
+
+#[test]
+fn nodes_and_tools_find_the_data_of_the_other_program_name_and_refuse_two_candidates() {
+    let installed = Installed::new();
+    let top = installed.directory.path();
+    let mut node = installed.start();
+    installed.output("etcdctl", &["put", "a", "1"]);
+    installed.output("etcdctl", &["snapshot", "save", "snapshot"]);
+    node.kill().unwrap();
+    node.wait().unwrap();
+    std::fs::rename(top.join("default.etcd"), top.join("default.varve")).unwrap();
+    let mut node = installed.start();
+    let found = installed.output("etcdctl", &["get", "a"]);
+    node.kill().unwrap();
+    node.wait().unwrap();
+    assert_eq!(found, "a\n1\n");
+
+    let mut restore = installed.command("etcdutl");
+    let refused = restore.args(["snapshot", "restore", "snapshot"]).output();
+    let said = String::from_utf8(refused.unwrap().stderr).unwrap();
+    assert!(said.contains("\"default.varve\" not empty"), "{said}");
+    installed.output(
+        "etcdutl",
+        &["snapshot", "restore", "snapshot", "--data-dir=default.etcd"],
+    );
+    for (flags, why) in [
+        (&[][..], "both default.varve and default.etcd have data"),
+        (&["--data-dir=default.varve"], "default.etcd has a restore"),
+    ] {
+        let (code, said) = run_to_end(flags, top);
+        assert!(code == Some(1) && said.contains(why), "{said}");
     }
 }
 

@@ -64,6 +64,9 @@ pub(crate) const BUNDLE_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// connection attempts.
 pub(crate) const BUNDLE_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// Time that a unit gets to report the settings of its next start. It allows for a slow wrapper.
+pub(crate) const INQUIRY_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Difference between the clocks of two hosts above which `bundle install` warns.
 pub(crate) const BUNDLE_CLOCK_SKEW_SECONDS: i64 = 10;
 

@@ -11,13 +11,14 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::thread::sleep;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempPath;
 use varve::config::Called;
 use varve_engine::backend;
 use varve_migrate::in_place::RESERVE_BYTES;
+use varve_migrate::inquiry::{self, Answer, Inquiry};
 use varve_migrate::service;
 
 use super::arguments::{Access, HostArgs, OWN_PROGRAM, PrepareArgs};
@@ -27,11 +28,12 @@ use super::error::{Result, refuse, say};
 use super::process::{Process, file_id};
 use super::signals::Replacer;
 use super::successor::Successors;
-use crate::tuning::{SIGNAL_POLL_INTERVAL, SUCCESSOR_TIMEOUT};
+use crate::tuning::{INQUIRY_TIMEOUT, SIGNAL_POLL_INTERVAL, SUCCESSOR_TIMEOUT};
 
 /// The system calls that Varve needs on all architectures, but etcd does not.
-const NEEDED_CALLS: [&str; 9] = [
+const NEEDED_CALLS: [&str; 10] = [
     "fstatfs",
+    "ioctl",
     "msync",
     "prctl",
     "socketpair",
@@ -59,9 +61,9 @@ pub(super) fn run(access: &Access, args: &PrepareArgs) -> Result<()> {
         log.unlock()?;
         return run_in_background(log, &path);
     }
-    unit.check_settings()?;
     let etcds_cluster = unit.host.dir().identity()?.cluster_id;
     let staged = unit.stage()?;
+    unit.check_restart(&staged)?;
     loop {
         let engine = backend::default_name();
         let revision = copy::run(access, &unit.host, engine, Replacer::Prepare)?;
@@ -170,37 +172,68 @@ impl<'n> Unit<'n> {
         })
     }
 
-    /// Fails if the unit could not start Varve, or would give it other directories than etcd has.
-    fn check_settings(&self) -> Result<()> {
+    /// Fails if the unit's filter forbids system calls that Varve needs.
+    fn check_calls(&self) -> Result<()> {
         let name = self.name;
-        let unit = service::Unit(name);
-        let forbidden = unit.forbidden_calls(&NEEDED_CALLS)?.join(" ");
+        let forbidden = service::Unit(name)
+            .forbidden_calls(&NEEDED_CALLS)?
+            .join(" ");
         if !forbidden.is_empty() {
             refuse!(
                 "the system call filter of unit {name} forbids calls that Varve needs: add the line \
                  `SystemCallFilter={forbidden}` with `systemctl edit {name}`"
             );
         }
-        unit.variables()?; // This fails if an environment file is missing.
-        // A wrapper or a pattern can hide settings, so a difference counts only after an edit.
-        if !unit.has_changed_since(self.process.started_at().unwrap_or(SystemTime::now()))? {
-            return Ok(());
-        }
-        let path = format!("path={} ", self.program.display());
-        let is_direct = unit.property("ExecStart")?.contains(&path);
-        let line = self.process.command_line()?.join(" ");
-        let variables = service::Variables::from_iter(self.process.variables()?);
-        let running = |flag| service::setting(flag, &line, &variables);
-        let names_data = running("data-dir").is_none().then_some("name");
-        for flag in ["data-dir", "wal-dir"].into_iter().chain(names_data) {
-            let next = unit.setting(flag)?;
-            if (next.is_some() || is_direct) && next != running(flag) {
-                refuse!(
-                    "unit {name} has another --{flag} than its running etcd: restart etcd first"
-                );
-            }
-        }
         Ok(())
+    }
+
+    /// Lets systemd run the `staged` program as the restarted unit will. Fails if it could not replace
+    /// etcd, or gets other settings than etcd has, because all other checks use those.
+    fn check_restart(&self, staged: &Path) -> Result<()> {
+        let name = self.name;
+        let inquiry = Inquiry::new(service::Unit(name))?;
+        self.check_calls()?;
+        let next = inquiry
+            .with_program(&self.program, staged)
+            .ask(INQUIRY_TIMEOUT)?;
+        if let Some(what) = self.find_edit(&next)? {
+            refuse!(
+                "unit {name} has {what} than its running etcd: restart etcd first. If the settings differ \
+                 at each start, use `varve-etcd move copy`"
+            );
+        }
+        match next.obstacles.as_deref() {
+            Some([]) => Ok(()),
+            Some(all) => refuse!("unit {name} could not start Varve: {}", all.join("; ")),
+            None => refuse!(
+                "after a restart, unit {name} would not find etcd's files: restart etcd first"
+            ),
+        }
+    }
+
+    /// Describes a setting in which the `next` process of the unit differs from the running one.
+    fn find_edit(&self, next: &Answer) -> Result<Option<String>> {
+        if file_id(&next.data_dir) != file_id(&self.host.data_dir) {
+            return Ok(Some("another --data-dir".to_owned()));
+        }
+        if self.process.command_line()?.get(1..) != Some(&next.arguments) {
+            return Ok(Some("another command line".to_owned()));
+        }
+        let running = service::Variables::from_iter(self.process.variables()?);
+        let is_setting = |name: &&String| {
+            (name.starts_with("ETCD_") || name.starts_with("VARVE_")) && *name != inquiry::VARIABLE
+        };
+        let mut names = running
+            .keys()
+            .chain(next.variables.keys())
+            .filter(is_setting);
+        if let Some(name) = names.find(|it| running.get(*it) != next.variables.get(*it)) {
+            return Ok(Some(format!("another {name}")));
+        }
+        // No process shows the text that etcd has read from its config file.
+        let started_at = self.process.started_at().unwrap_or(SystemTime::now());
+        let edited = (next.config_file.as_ref()).filter(|it| has_changed_since(it, started_at));
+        Ok(edited.map(|path| format!("a newer config file {}", path.display())))
     }
 
     /// Saves a copy of etcd's executable for an undo, and copies this executable into the same
@@ -295,6 +328,15 @@ impl<'n> Unit<'n> {
             say!("note: cannot send a signal to etcd: {error}");
         }
     }
+}
+
+/// Returns whether a file, or the link to it, may have changed after `time`.
+fn has_changed_since(path: &Path, time: SystemTime) -> bool {
+    let changed_at = |about: fs::Metadata| {
+        UNIX_EPOCH + Duration::new(about.ctime().unsigned_abs(), about.ctime_nsec() as u32)
+    };
+    let both = [path.metadata(), path.symlink_metadata()];
+    both.into_iter().flatten().any(|it| changed_at(it) > time)
 }
 
 /// Copies a program durably. The copy is removed when the returned path is dropped.

@@ -7,7 +7,7 @@ use std::path::Path;
 use varve_client::tls::TlsFiles;
 use varve_client::url_list;
 
-use crate::service::variables_in;
+use crate::service::Variables;
 
 /// The folder of the installed bundle on a host. The packaged systemd unit reads its settings
 /// there.
@@ -102,4 +102,12 @@ pub fn client_url_beside(peer_url: &str) -> String {
 pub fn host_in(peer_url: &str) -> &str {
     let address = peer_url.trim_start_matches("https://");
     address.trim_end_matches(":2380").trim_matches(['[', ']'])
+}
+
+/// Returns the variables in the `text` of a bundle's settings, which has one on each line.
+pub fn variables_in(text: &str) -> Variables {
+    let lines = text.lines().filter(|line| !line.starts_with(['#', ';']));
+    let pairs = lines.filter_map(|line| line.split_once('='));
+    let plain = |value: &str| value.trim().trim_matches(['"', '\'']).to_owned();
+    Variables::from_iter(pairs.map(|(name, value)| (name.trim().to_owned(), plain(value))))
 }

@@ -407,7 +407,8 @@ pub(crate) fn log_files(dir: &Path) -> Result<Vec<PathBuf>> {
 
 /// Returns the index with which a file of etcd's log begins. Its name is `NUMBER-INDEX.wal`.
 pub(crate) fn first_index(path: &Path) -> Option<u64> {
-    let (_, index) = path.file_stem()?.to_str()?.split_once('-')?;
+    let (sequence, index) = path.file_stem()?.to_str()?.split_once('-')?;
+    u64::from_str_radix(sequence, 16).ok()?;
     u64::from_str_radix(index, 16).ok()
 }
 

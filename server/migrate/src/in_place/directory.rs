@@ -112,7 +112,7 @@ impl EtcdDir {
     }
 
     /// Returns the members of a restored cluster, unless etcd has run in it since the restore.
-    pub(super) fn restored_members(&self) -> Option<Vec<Member>> {
+    pub(crate) fn restored_members(&self) -> Option<Vec<Member>> {
         let dir = self.log_dir();
         log_files(&dir).ok().filter(|files| files.len() == 1)?;
         Tail::open_end(&dir, 0).ok()?.only_members().ok()?

@@ -3,7 +3,7 @@
 use varve_testing::skip;
 
 use crate::network::Network;
-use crate::{assert_has, commands, network};
+use crate::{assert_has, commands, network, on_host};
 
 const CREATE: (&str, &str) = ("deploy.md", "Start the cluster");
 /// Starts a unit that must not notice a restart of the node.
@@ -35,7 +35,7 @@ fn make_mistakes(network: &Network) {
     network.run("scp -r varve_*.deb cluster/n1 cluster/n2 10.0.0.1:; ssh 10.0.0.1 'apt-get install -y ./varve_*.deb'");
     let refusal = |line: &str| network.refusal(&format!("ssh 10.0.0.1 '{line}'"));
     assert_has(
-        &refusal("timeout 60 etcd --data-dir /var/lib/etcd/default.etcd"),
+        &refusal("cd /var/lib/etcd; timeout 60 etcd"),
         "it belongs to etcd",
     );
     network.run("ssh 10.0.0.1 rm -r /var/lib/etcd");
@@ -119,7 +119,17 @@ fn mistakes_are_named_and_a_second_run_changes_nothing() {
     network.refusal(&format!("ssh 10.0.0.1 '{backup}'"));
     assert_value(&network, "1");
 
-    network.run("ssh 10.0.0.3 ip route delete 10.0.0.1; for n in 1 3; do ssh 10.0.0.$n systemctl stop etcd; done");
+    network.run("ssh 10.0.0.3 'ip route delete 10.0.0.1; systemctl stop etcd'");
+    let before = processes(&network, "etcd");
+    let changed = "ssh 10.0.0.2 'cp -r n2 new; echo ETCD_MAX_WALS=7 >>new/member.conf; varvectl bundle install new'";
+    network.until("ssh 10.0.0.2 varvectl get foo");
+    assert_has(
+        &network.refusal(changed),
+        "would cost the cluster its quorum",
+    );
+    assert_eq!(processes(&network, "etcd"), before);
+
+    network.run("ssh 10.0.0.1 systemctl stop etcd");
     network.until("! ssh 10.0.0.2 varvectl --command-timeout 1s get foo");
     network.until("ssh 10.0.0.2 varvectl bundle install --wait 1s n2 2>&1 | grep 'is not ready'");
 }
@@ -207,7 +217,6 @@ fn a_host_behind_nat_with_a_bundle_of_0_4_0_serves_and_never_starts_empty_beside
         "varvectl bundle create n1=10.9.0.1; rm cluster/n1/admin*
          scp -r varve_*.deb cluster/n1 10.0.0.1:; ssh 10.0.0.1 dpkg -i 'varve_*.deb'",
     );
-    let on_host = |line: &str| format!("ssh 10.0.0.1 'set -e; {line}'");
     let install = on_host("varvectl bundle install --foreign-address --force n1");
     network.run(&install);
     network.run(&on_host(
@@ -304,4 +313,66 @@ fn a_host_behind_nat_with_a_bundle_of_0_4_0_serves_and_never_starts_empty_beside
          cd /srv/wal; stat -c %U other scrub data data/member/member",
     ));
     assert!(owners.ends_with("root\netcd\netcd\netcd\n"), "{owners}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_restore_reaches_the_data_directory_in_any_form_of_settings_or_leaves_the_node_off() {
+    let Some(network) = network(1) else { return };
+    network.run("varvectl bundle create n1=10.0.0.1; scp -r varve_*.deb cluster/n1 10.0.0.1:");
+    network.run(&on_host(
+        "dpkg -i varve_*.deb; varvectl bundle install n1; varvectl put foo bar; varvectl snapshot save b.db",
+    ));
+    let restore = |lines: &str, file: &str| {
+        std::fs::write(
+            network.folder().join("own.conf"),
+            format!("[Service]\n{lines}\n"),
+        )
+        .unwrap();
+        std::fs::write(network.folder().join("etcd.site"), file).unwrap();
+        network.run("scp -r own.conf etcd.site 10.0.0.1:");
+        network.try_run(&on_host(
+            "systemctl stop etcd; rm -rf /var/lib/etcd/* /srv/*; install -d -o etcd /srv/top; cp etcd.site /etc
+             install -D -m 644 own.conf /etc/systemd/system/etcd.service.d/own.conf
+             varvectl bundle install n1 --restore b.db",
+        ))
+    };
+    for (lines, file) in [
+        (
+            "EnvironmentFile=/etc/%p.sit?",
+            "DAEMON_ARGS=\"--max-wals=7\n  --data-dir=/srv/data\"\n",
+        ),
+        (
+            "Environment=ETCD_CONFIG_FILE=/etc/etcd.site",
+            r#"{"data-dir": "/srv/data"}"#,
+        ),
+        (
+            "ExecStart=\nExecStart=sh -c '. /etc/etcd.site; exec etcd'",
+            "export ETCD_DATA_DIR=/srv/data",
+        ),
+        (
+            "WorkingDirectory=/srv/top\nEnvironment='ETCD_DATA_DIR=a b'",
+            "",
+        ),
+    ] {
+        restore(lines, file).unwrap();
+        assert_value(&network, "1");
+    }
+    let hidden = restore("BindPaths=/srv/top:/var/lib/etcd", "");
+    assert_has(&hidden.unwrap_err(), "does not find it there");
+    let is_off = on_host("! systemctl is-active etcd && ! systemctl is-enabled etcd");
+    network.run(&is_off);
+
+    restore("", "").unwrap();
+    network.refusal(&on_host(
+        "systemctl stop etcd; rm -r /var/lib/etcd/*; varvectl bundle install n1 --restore missing.db",
+    ));
+    network.run(&is_off);
+
+    // Only root can pass the folder between the two directories.
+    network.run(&on_host(
+        "mkdir -m 700 /srv/top/closed
+         varvectl snapshot restore b.db --data-dir /srv/top/closed/data --wal-dir /srv/top
+         runuser -u etcd -- test -w /srv/top/closed/data/member/member",
+    ));
 }

@@ -20,6 +20,11 @@ fn assert_has(text: &str, part: &str) {
     assert!(text.contains(part), "no {part:?} in:\n{text}");
 }
 
+/// Returns the command that runs `script` on the first host. The script must have no single quote.
+fn on_host(script: &str) -> String {
+    format!("ssh 10.0.0.1 'set -e; {script}'")
+}
+
 /// Returns the blocks of commands below a heading of the manual, without those that show output.
 #[track_caller]
 fn commands<const COUNT: usize>((page, heading): (&str, &str)) -> [String; COUNT] {

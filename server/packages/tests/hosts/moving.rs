@@ -127,6 +127,16 @@ fn a_switch_fails_with_the_way_back_if_varve_does_not_start() {
             "ExecStart=\nExecStart=/usr/bin/etcd --data-dir /srv",
             "another --data-dir",
         ),
+        (
+            "ExecStart=\nExecStart=/usr/bin/etcd --name other",
+            "another command line",
+        ),
+        (
+            "Environment=ETCD_CERT_FILE=/missing ETCD_KEY_FILE=/missing",
+            "another ETCD_CERT_FILE",
+        ),
+        ("User=nobody", "unit etcd"),
+        ("ReadOnlyPaths=/var/lib/etcd", "could not start Varve"),
         ("SystemCallFilter=~sysinfo", "SystemCallFilter=sysinfo"),
     ] {
         let edit = format!(
@@ -248,4 +258,26 @@ fn a_prepared_host_keeps_running_etcd_if_a_late_v2_write_invalidates_its_copy() 
     site.0
         .until("ssh 10.0.0.1 './etcdctl put second 2 && test ! -e /usr/bin/etcd.for-etcd'");
     assert!(!site.runs_varve());
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_host_is_not_prepared_after_an_edit_that_its_running_etcd_has_not_read() {
+    let add = "echo 'data-dir: /var/lib/etcd' >/etc/etcd.yaml; echo ETCD_CONFIG_FILE=/etc/etcd.yaml >/etc/a.env";
+    let Some(site) = Site::start(1, "EnvironmentFile=/etc/?.env", add) else {
+        return;
+    };
+    let [prepare, _] = commands(WITH_SYSTEMD);
+    let unloaded =
+        format!("mkdir {DROP_IN}; echo '[Service]\nEnvironment=ETCD_MAX_WALS=7' >{DROP_IN}/a.conf");
+    for (edit, why) in [
+        (&*unloaded, "another ETCD_MAX_WALS"),
+        ("echo ETCD_MAX_WALS=8 >/etc/b.env", "another ETCD_MAX_WALS"),
+        ("echo 'max-wals: 9' >>/etc/etcd.yaml", "a newer config file"),
+    ] {
+        assert_has(&site.on(1, &format!("{edit}; {prepare}")).unwrap_err(), why);
+        site.on(1, "systemctl restart etcd").unwrap();
+    }
+    let comment = format!("echo '# A comment' >>/etc/a.env; {prepare}");
+    assert_has(&site.on(1, &comment).unwrap(), "ready: ");
 }

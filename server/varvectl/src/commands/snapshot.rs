@@ -8,7 +8,7 @@ use varve_client::{Client, ClientError};
 use varve_engine::backend;
 use varve_migrate::new_member::NewMember;
 use varve_migrate::output::Output;
-use varve_migrate::{EtcdSnapshotStatus, Import, mistaken};
+use varve_migrate::{EtcdSnapshotStatus, Import, location, mistaken};
 use varve_protocol::{ErrorCode, EtcdVersion, HashKvResponse, SnapshotBase};
 use varve_raft::Restored;
 use varve_types::ApiError;
@@ -31,7 +31,7 @@ pub(super) async fn run(command: &SnapshotCommand, settings: &Settings) -> CtlRe
         SnapshotCommand::Save(args) => save(args, settings).await,
         SnapshotCommand::Follow(args) => match follow::run(args, settings).await? {},
         SnapshotCommand::Status(args) => status(args, settings),
-        SnapshotCommand::Restore(args) => restore_to(args),
+        SnapshotCommand::Restore(args) => restore_to(args).map(drop),
     }
 }
 
@@ -260,7 +260,7 @@ fn status_of_varve(path: &Path) -> CtlResult<SnapshotStatus> {
     })
 }
 
-pub(super) fn restore_to(args: &SnapshotRestoreArgs) -> CtlResult {
+pub(super) fn restore_to(args: &SnapshotRestoreArgs) -> CtlResult<Restored> {
     if args.args.is_empty() {
         bail_args!(
             "snapshot restore requires exactly one argument, or a full snapshot and incremental ones"
@@ -273,7 +273,7 @@ pub(super) fn restore_to(args: &SnapshotRestoreArgs) -> CtlResult {
     };
     let data_dir = match &args.data_dir {
         Some(directory) => PathBuf::from(directory),
-        None => Called::now().data_dir(&args.name),
+        None => location::find(&Called::now().data_dir(&args.name)).map_err(failed)?,
     };
     // Validate `--bump-revision` and `--mark-compacted` as etcdutl does, except that both are
     // enabled by default.
@@ -320,7 +320,7 @@ pub(super) fn restore_to(args: &SnapshotRestoreArgs) -> CtlResult {
         restored.member_id,
         restored.cluster_id
     );
-    Ok(())
+    Ok(restored)
 }
 
 /// Returns the files that the arguments name, and their backup if `snapshot follow` wrote them.

@@ -4,6 +4,8 @@
 //! - Nothing changes on the host unless all checks pass.
 //! - The node restarts if its process has other settings than the files. So a second run completes an
 //!   interrupted one.
+//! - A restart does not cost a serving cluster its quorum, unless the cluster needs all its members.
+//! - A restore succeeds only once the restored cluster serves. If it fails, no empty node runs here.
 //! - Units that require the node's unit keep running.
 
 use std::ffi::OsString;
@@ -17,17 +19,19 @@ use std::time::Duration;
 
 use clap::Args;
 use jiff::Timestamp;
+use varve_migrate::inquiry::{Answer, Inquiry};
 use varve_migrate::output::Output;
 use varve_migrate::service::Owner;
 use varve_types::parse_duration;
 
 use super::data::DataDir;
-use super::readiness::{self, Change};
+use super::readiness::{self, Change, Past};
 use super::settings::{self, Place};
-use super::{ADMIN, AUTHORITY, INSTALLED, MEMBER, SETTINGS, UNIT, has_text};
+use super::{ADMIN, AUTHORITY, INSTALLED, MEMBER, SETTINGS, UNIT, has_text, turn_off};
 use crate::authority::{KeyFiles, read, unwritable};
 use crate::failure::{CtlResult, bail, failed};
 use crate::output::say;
+use crate::tuning::INQUIRY_TIMEOUT;
 
 /// Root owns the files, and the node reads them through its group.
 const FILE_MODE: u32 = 0o640;
@@ -99,23 +103,67 @@ pub(super) async fn run(args: &InstallArgs) -> CtlResult {
         check_address(&place)?;
     }
     let owner = check_package()?;
-    let data = DataDir::of(&place)?;
-    let was_member = data.has_member() && Path::new(INSTALLED).join(SETTINGS).exists();
+    let text = settings::tidy(&read(&settings)?);
+    let next = ask_node(&text)?;
+    let data = DataDir::of(&next, owner);
+    let outdated = outdated_process(&text, &next)?;
+    let mut past = Past::New;
     if !args.restore.is_empty() {
-        let restore = data.plan_restore(&place, args.restore_words())?;
-        readiness::check_no_cluster(&place, &args.folder).await?;
-        data.restore(&restore)?;
+        past = restore(args, &place, &text, &data).await?;
     } else {
         data.check_nothing_beside()?;
         if !args.force {
             check_former_node(&args.folder, &place, &data)?;
         }
+        if !args.force && outdated.is_some() {
+            readiness::check_quorum_stays(&place).await?;
+        }
+        if data.has_member() && Path::new(INSTALLED).join(SETTINGS).exists() {
+            past = Past::Member;
+        }
+        data.give()?;
     }
-    data.give_to(owner)?;
     let has_new_files = copy(&args.folder, owner.group)?;
     UNIT.systemctl("enable").map_err(failed)?;
-    let change = start(has_new_files)?;
-    readiness::wait(&place, change, was_member, args.wait).await
+    let change = start(outdated, has_new_files)?;
+    readiness::wait(&place, change, past, args.wait).await
+}
+
+/// Returns the settings that the node will have once the bundle with the settings `text` is installed.
+fn ask_node(text: &str) -> CtlResult<Answer> {
+    // systemd may be unable to read root's other folders.
+    let folder = Path::new("/run");
+    let write = || {
+        let mut file = tempfile::NamedTempFile::new_in(folder)?;
+        file.write_all(text.as_bytes()).map(|()| file)
+    };
+    let file = write().map_err(|error| unwritable(folder, &error))?;
+    let inquiry = Inquiry::new(UNIT).map_err(failed)?;
+    let inquiry = inquiry.with_file(&format!("{INSTALLED}/{SETTINGS}"), file.path());
+    inquiry.ask(INQUIRY_TIMEOUT).map_err(failed)
+}
+
+/// Restores the backup, and checks that the node finds it. After a failure the node stays off, also
+/// across a reboot. A new cluster needs all hosts, so the others cannot form an empty one.
+async fn restore(args: &InstallArgs, place: &Place, text: &str, data: &DataDir) -> CtlResult<Past> {
+    data.check_unused()?;
+    readiness::check_no_cluster(place, &args.folder).await?;
+    turn_off()?;
+    let restored = data.restore(place, args.restore_words())?;
+    data.give()?;
+    let next = ask_node(text)?;
+    if !next.has_unused_restore {
+        bail!(
+            "the backup is restored in {}, but the node does not find it there, and stays off. Let the user \
+             etcd enter that folder, and remove mounts of {} that hide it. Then run this without --restore, \
+             and with --force",
+            data.path.display(),
+            UNIT.0
+        );
+    }
+    Ok(Past::Restored {
+        cluster_id: restored.cluster_id,
+    })
 }
 
 /// Returns the prefixes of a bundle's certificates. Release 0.4.0 wrote only that of the member.
@@ -124,18 +172,25 @@ fn holders(folder: &Path) -> impl Iterator<Item = &'static str> {
     [MEMBER].into_iter().chain(has_admin.then_some(ADMIN))
 }
 
-/// Starts the node, or restarts it if its settings have changed.
-fn start(has_new_files: bool) -> CtlResult<Change> {
+/// Returns the node's process, if it has other values than the `next` one for the bundle's settings `text`.
+fn outdated_process(text: &str, next: &Answer) -> CtlResult<Option<u32>> {
+    let is_outdated = |process: &u32| {
+        let running = fs::read(format!("/proc/{process}/environ")).unwrap_or_default();
+        let running = String::from_utf8_lossy(&running);
+        let running = running.split('\0').filter_map(|it| it.split_once('='));
+        let running = running.map(|(name, it)| (name.into(), it.into())).collect();
+        settings::differ(text, &running, &next.variables)
+    };
+    Ok(UNIT.process().map_err(failed)?.filter(is_outdated))
+}
+
+/// Starts the node, or restarts it if it has an `outdated` process.
+fn start(outdated: Option<u32>, has_new_files: bool) -> CtlResult<Change> {
     let Some(process) = UNIT.process().map_err(failed)? else {
         UNIT.systemctl("start --no-block").map_err(failed)?;
         return Ok(Change::Other);
     };
-    let running = fs::read(format!("/proc/{process}/environ")).unwrap_or_default();
-    let running = String::from_utf8_lossy(&running);
-    let running = running.split('\0').filter_map(|it| it.split_once('='));
-    let running = running.map(|(name, it)| (name.into(), it.into())).collect();
-    let text = read(&Path::new(INSTALLED).join(SETTINGS))?;
-    if settings::differ(&text, &running, &UNIT.variables().map_err(failed)?) {
+    if outdated.is_some() {
         UNIT.change_alone("restart --no-block").map_err(failed)?;
         return Ok(Change::Restart { process });
     }

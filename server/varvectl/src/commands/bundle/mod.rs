@@ -23,7 +23,7 @@ use varve_migrate::connection::bundle::{
 };
 use varve_migrate::service::Unit;
 
-use crate::failure::CtlResult;
+use crate::failure::{CtlResult, failed};
 
 const UNIT: Unit<'_> = Unit("etcd.service");
 /// The user name in the operator's certificate. A member with this name would have all permissions.
@@ -49,4 +49,10 @@ pub(super) async fn run(command: &BundleCommand) -> CtlResult {
 
 fn has_text(path: &Path, text: &str) -> bool {
     fs::read(path).is_ok_and(|bytes| bytes == text.as_bytes())
+}
+
+/// Stops the node, and keeps it from starting at the next boot.
+fn turn_off() -> CtlResult {
+    UNIT.systemctl("disable").map_err(failed)?;
+    UNIT.change_alone("stop").map_err(failed)
 }

@@ -2,7 +2,6 @@
 
 use std::io::ErrorKind;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
@@ -14,7 +13,7 @@ use varve_client::tls::{ClientTls, Connector};
 use varve_migrate::connection::bundle::tls_files;
 
 use super::settings::{Place, client_url_beside};
-use super::{INSTALLED, MEMBER, UNIT};
+use super::{INSTALLED, MEMBER, UNIT, turn_off};
 use crate::failure::{CtlResult, bail, failed};
 use crate::output::{note, say};
 use crate::tuning::{BUNDLE_CLOCK_SKEW_SECONDS, BUNDLE_POLL_INTERVAL, BUNDLE_REQUEST_TIMEOUT};
@@ -36,6 +35,18 @@ pub(super) enum Change {
     Other,
 }
 
+/// The data with which the node starts.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Past {
+    New,
+    /// The node has run with a bundle before.
+    Member,
+    /// The node must serve this restored cluster.
+    Restored {
+        cluster_id: u64,
+    },
+}
+
 /// The state of the other hosts.
 #[derive(Default)]
 struct Survey {
@@ -49,14 +60,9 @@ struct Survey {
     clusters: Vec<(String, String)>,
 }
 
-/// Waits until the member is ready, or is waiting only for hosts that have no node yet. The latter is no
-/// success for a node that `was_member` before.
-pub(super) async fn wait(
-    place: &Place,
-    change: Change,
-    was_member: bool,
-    limit: Duration,
-) -> CtlResult {
+/// Waits until the member is ready, or is waiting only for hosts that have no node yet. The latter is a
+/// success only for a new node.
+pub(super) async fn wait(place: &Place, change: Change, past: Past, limit: Duration) -> CtlResult {
     let name = &place.name;
     let http = client(Path::new(INSTALLED))?;
     let started = Instant::now();
@@ -66,7 +72,7 @@ pub(super) async fn wait(
         if ["failed", "dead", "auto-restart"].contains(&&*state) && !is_starting()? {
             bail!(
                 "the node of {name} does not run. Its log ends with:\n{}",
-                journal().trim_end()
+                UNIT.journal()
             );
         }
         let is_late = started.elapsed() >= limit;
@@ -84,13 +90,15 @@ pub(super) async fn wait(
             && let Ok(members) = get(&http, OWN_PEER_PORT, "/members").await
             && let Some(cluster) = cluster_of(&members)
         {
+            check_restored(past, &cluster)?;
             return report_ready(place, &cluster, change, &http).await;
         }
         if readiness.is_err() && !is_late {
             continue;
         }
         let survey = Survey::of(place, &http).await;
-        let is_early = !was_member && survey.clusters.is_empty() && !survey.awaited.is_empty();
+        let is_early =
+            past == Past::New && survey.clusters.is_empty() && !survey.awaited.is_empty();
         if is_early && survey.faults.is_empty() && readiness.is_ok() {
             survey.print();
             let awaited = survey.awaited.join(", ");
@@ -122,21 +130,58 @@ pub(super) async fn check_no_cluster(place: &Place, folder: &Path) -> CtlResult 
     }
 }
 
+/// Turns the node off and fails, if it serves another `cluster` than the restored one.
+fn check_restored(past: Past, cluster: &str) -> CtlResult {
+    if let Past::Restored { cluster_id } = past
+        && u64::from_str_radix(cluster, 16) != Ok(cluster_id)
+    {
+        turn_off()?;
+        bail!(
+            "the node served cluster {cluster} instead of the restored {cluster_id:x}, so it is off now. \
+             `journalctl -u etcd | grep 'data in'` shows its data directory"
+        );
+    }
+    Ok(())
+}
+
+/// Fails if the node is ready, and its cluster has a quorum only with it because other voters are down.
+pub(super) async fn check_quorum_stays(place: &Place) -> CtlResult {
+    // Without an installed bundle, the node is in no cluster of these hosts.
+    let Ok(http) = client(Path::new(INSTALLED)) else {
+        return Ok(());
+    };
+    let readiness = get(&http, OWN_CLIENT_PORT, "/readyz").await;
+    if !readiness.is_ok_and(|reply| reply.status == 200) {
+        return Ok(());
+    }
+    let Ok(reply) = get(&http, OWN_PEER_PORT, "/members").await else {
+        return Ok(());
+    };
+    let members: Vec<serde_json::Value> = serde_json::from_slice(&reply.body).unwrap_or_default();
+    let voters = members.iter().filter(|it| it["isLearner"] != true);
+    let urls = Vec::from_iter(voters.filter_map(|it| it["peerURLs"][0].as_str()));
+    let mut down = Vec::new();
+    for url in urls.iter().filter(|it| **it != place.peer_url) {
+        let other = get(&http, url, "/members").await;
+        if other.ok().and_then(|it| cluster_of(&it)) != cluster_of(&reply) {
+            down.push(*url);
+        }
+    }
+    let staying = urls.len().saturating_sub(down.len() + 1);
+    if !down.is_empty() && staying <= urls.len() / 2 {
+        bail!(
+            "the bundle needs a restart of {}, which would cost the cluster its quorum while {} is down: \
+             repair or remove that member first, or add --force",
+            place.name,
+            down.join(", ")
+        );
+    }
+    Ok(())
+}
+
 /// Returns whether systemd's start job for the node is still pending.
 fn is_starting() -> CtlResult<bool> {
     Ok(!UNIT.property("Job").map_err(failed)?.is_empty())
-}
-
-/// Returns the last lines of the node's diagnostic log.
-fn journal() -> String {
-    let mut journal = Command::new("journalctl");
-    match journal
-        .args(["--lines=8", "--output=cat", "--unit", UNIT.0])
-        .output()
-    {
-        Ok(output) => String::from_utf8_lossy(&output.stdout).into_owned(),
-        Err(error) => format!("cannot run journalctl: {error}"),
-    }
 }
 
 /// Reports that the local member is ready. Fails if another host has a fault, because the cluster

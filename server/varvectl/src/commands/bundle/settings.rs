@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use varve_client::display::without_passwords;
+use varve_migrate::connection::bundle::variables_in;
 pub(super) use varve_migrate::connection::bundle::{client_url_beside, host_in};
-use varve_migrate::service::{Variables, variables_in};
+use varve_migrate::service::Variables;
 
 use super::{AUTHORITY, INSTALLED, MEMBER};
 use crate::authority::{Holder, in_file, read};
