@@ -105,16 +105,12 @@ pub fn load_as(
     let in_file = from_file.iter().map(|(flag, text)| (*flag, text));
     let in_variables = environment.settings.iter().map(|it| (it.flag, &it.value));
     let in_flags = flags.settings.iter().map(|(flag, text)| (*flag, text));
-    let mut all = in_file.chain(in_variables).chain(in_flags);
+    let all = in_file.chain(in_variables).chain(in_flags);
+    let last = |name| Some(all.clone().rfind(|(flag, _)| *flag == name)?.1.as_str());
     // The name is checked first, because an invalid one would garble `--initial-cluster`.
-    if let Some((_, name)) = all.rfind(|(flag, _)| *flag == "name")
-        && name.contains([',', '='])
-    {
-        let name = varve_client::display::without_secrets(name);
-        return Err(ConfigError::Invalid(format!(
-            "--name {name:?} must have no comma and no =, which separate the parts of --initial-cluster"
-        )));
-    }
+    check_name(last("name").unwrap_or_default())?;
+    let engine = last("engine").map(unquoted).filter(|it| !it.is_empty());
+    config.given_engine = engine.map(str::to_owned);
 
     let mut given = Vec::new();
     for setting in options::SETTINGS {
@@ -127,9 +123,6 @@ pub fn load_as(
         let setting = options::find(name);
         if setting.map_or(Ok(true), |setting| setting.take(&mut config, text))? {
             given.push(name);
-        }
-        if name == "engine" {
-            config.given_engine = Some(unquoted(text).to_owned()).filter(|it| !it.is_empty());
         }
         // If a setting is repeated, only its last value can cause a warning about a missing unit.
         let warning = setting.and_then(|it| it.unit_warning(text, is_in_file));
@@ -160,6 +153,16 @@ pub fn load_as(
     let warnings = validate::check(&config, &given).map_err(ConfigError::invalid)?;
     config.warnings.extend(warnings);
     Ok(Invocation::Run(Box::new(config)))
+}
+
+fn check_name(name: &str) -> Result<(), ConfigError> {
+    if name.contains([',', '=']) {
+        let name = varve_client::display::without_secrets(name);
+        return Err(ConfigError::Invalid(format!(
+            "--name {name:?} must have no comma and no =, which separate the parts of --initial-cluster"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the emulated etcd version that `--version` prints. It works even if the settings are

@@ -145,7 +145,8 @@ settings! {
     Member "name" = "default" => name: verbatim,
         "Human-readable name for this member.";
     Member "data-dir" = "${name}.varve" => data_dir: verbatim,
-        "Path to the data directory.";
+        "Path to the data directory. Without it: the one of ${name}, ${name}.etcd and ${name}.varve\n\
+         that has data, or else the default.";
     Member "default-data-dir" = "" => default_data_dir: path,
         "Data directory if nothing sets --data-dir. For packages, whose settings must override no others.";
     Member "wal-dir" = "" => wal_dir: path,

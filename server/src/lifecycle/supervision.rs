@@ -53,7 +53,11 @@ impl RunningNode {
             while node.found_damage().is_none() {
                 tokio::time::sleep(FILE_CHECK_INTERVAL).await;
                 let node = node.clone();
-                let check = move || node.vanished_file().map(|found| node.report_damage(found));
+                let check = move || {
+                    if let Some(found) = node.vanished_file() {
+                        node.report_damage(found);
+                    }
+                };
                 // The task fails only while the runtime shuts down.
                 let _ = tokio::task::spawn_blocking(check).await;
             }

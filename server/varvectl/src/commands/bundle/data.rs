@@ -97,7 +97,7 @@ impl DataDir {
         args.initial_advertise_peer_urls.clone_from(&place.peer_url);
         args.data_dir = Some(self.path.clone().into());
         args.wal_dir = self.wal_dir.clone().map(Into::into);
-        args.engine = args.engine.or(self.engine.clone());
+        args.engine = args.engine.or_else(|| self.engine.clone());
         self.remove_empty_folders()?;
         self.gift.open_way()?;
         snapshot::restore_to(&args)

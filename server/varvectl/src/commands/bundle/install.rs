@@ -49,7 +49,8 @@ pub(crate) struct InstallArgs {
     /// Accept an address that is not assigned to this host, for example behind NAT
     #[arg(long)]
     foreign_address: bool,
-    /// Accept a host whose node already has data, or a bundle of another member or authority
+    /// Accept a host whose node already has data, a bundle of another member or authority, or a restart that
+    /// costs the quorum
     #[arg(long)]
     force: bool,
     /// Start a new cluster from a backup directory, or from a snapshot; repeat it for incremental ones.
