@@ -30,7 +30,7 @@ struct MigrateCli {
 #[derive(Debug, Subcommand)]
 enum MigrateCommand {
     /// Creates a data directory from the data of etcd 3.4 to 3.6
-    Import(ImportArgs),
+    Import(Box<ImportArgs>),
     /// Writes a snapshot for `etcdutl snapshot restore`
     Export(Box<ExportArgs>),
 }
@@ -112,7 +112,7 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
     // in the snapshot.
     let mut to_stderr = false;
     let outcome = match command {
-        MigrateCommand::Import(args) => import(args),
+        MigrateCommand::Import(args) => import(*args),
         MigrateCommand::Export(args) => {
             to_stderr = matches!(Target::of(&args.to), Ok(Target::Stream(_)));
             export(*args)
