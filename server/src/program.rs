@@ -342,7 +342,8 @@ async fn serve_until(
             None
         }
         reason = RunningNode::failed(handle.clone()) => {
-            found = handle.damage().map(|damage| Finding::Damaged(damage.to_owned()));
+            let damage = handle.damage().map(str::to_owned);
+            found = damage.or_else(|| handle.vanished_file()).map(Finding::Damaged);
             Some(reason)
         }
         damage = RunningNode::damaged(Arc::clone(node.service()), config) => {

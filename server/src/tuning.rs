@@ -129,8 +129,8 @@ pub(crate) const FORMER_CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(
 /// Interval at which a member with corrupt data retries its request to rejoin the cluster under a new id.
 pub(crate) const HEAL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Interval at which a node checks that its log and its store still have their names. It bounds only the
-/// delay of healing, because each write checks that too.
+/// Interval at which a node checks that its log and its store still have their names. Each write
+/// checks only the store and the newest segment.
 pub(crate) const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay before a member with corrupt data tries to leave the cluster to be rebuilt. Random jitter of up to

@@ -251,12 +251,14 @@ impl Wal {
     }
 
     /// Makes each later commit fail with [`WalError::NoSpace`] while the active segment, or the store
-    /// of `anchors`, is not under its name.
+    /// of `anchors`, is not under its name, and while [`Anchors::survey`] misses an older segment.
     ///
     /// # Errors
     /// [`WalError::Disk`] if one of them is gone already.
     pub fn anchor(&mut self, anchors: Arc<Anchors>) -> Result<()> {
-        anchors.set_segment(&self.active.path)?;
+        for segment in self.shared.segments() {
+            anchors.add_segment(&segment.path)?;
+        }
         self.anchors = Some(anchors);
         Ok(())
     }
@@ -400,7 +402,7 @@ impl Wal {
         segment.base_lsn = self.end;
         write_header(&segment, self.version, self.identity, self.prev_crc).map_err(no_space)?;
         if let Some(anchors) = &self.anchors {
-            (anchors.set_segment(&segment.path)).map_err(WalError::NoSpace)?;
+            (anchors.add_segment(&segment.path)).map_err(WalError::NoSpace)?;
         }
         self.stats.syncs.fetch_add(1, Ordering::Relaxed);
         self.active = Arc::new(segment);
@@ -537,6 +539,9 @@ impl Wal {
         };
         if released.is_empty() {
             return;
+        }
+        if let Some(anchors) = &self.anchors {
+            anchors.release_segments(released.len());
         }
         self.pool.released_at_bytes = self.pool.log_bytes();
         let start = self.shared.start_lsn();

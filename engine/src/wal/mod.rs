@@ -14,8 +14,9 @@
 //! 4. After a failed write or sync, the log rejects all writes ([`WalError::Latched`]). If the disk
 //!    is only full, the log resumes once there is room ([`WalError::NoSpace`]): with the whole
 //!    group that failed, or with another one in its place.
-//! 5. A log with [`Anchors`] acknowledges no group that the next start would not find by name. It
-//!    waits for its files to return, as it waits for room.
+//! 5. A log with [`Anchors`] acknowledges no group that the next start would not find by name, and
+//!    none once a survey has missed an older segment. It waits for its files to return, as it
+//!    waits for room.
 
 mod anchors;
 mod error;

@@ -62,7 +62,7 @@ pub(crate) struct StoreFiles {
     /// Whether the engine keeps the file or directory of an open store. An engine from another crate
     /// may replace its file.
     keeps_its_file: Arc<AtomicBool>,
-    /// The current store and the log's active segment, which must keep their names.
+    /// The current store and the log's segments, which must keep their names.
     pub(crate) anchors: Arc<Anchors>,
 }
 

@@ -258,6 +258,7 @@ impl NodeHandle {
             });
         }
         errors.extend(self.found_damage().map(|found| format!("DAMAGED: {found}")));
+        errors.extend(self.vanished_file());
         errors.extend(shared.failure());
         errors.extend(self.split());
         let members = shared.membership.load();
@@ -285,7 +286,8 @@ impl NodeHandle {
     }
 
     /// Waits until `is_reached`, without polling. The condition may depend on the leader, the members,
-    /// the users and roles, damage, the node's failure, its removal, and whether it must heal.
+    /// the users and roles, damage, a vanished file, the node's failure, its removal, and whether it
+    /// must heal.
     ///
     /// This is for long-lived tasks: the node remembers each caller until the next such change.
     pub async fn until(&self, is_reached: impl Fn() -> bool) {
@@ -315,12 +317,25 @@ impl NodeHandle {
         self.shared.note_damage(found);
     }
 
-    /// Describes the file of the log or the store that has lost its name, if there is one. The log
-    /// takes no writes meanwhile. Blocks on the disk.
+    /// Looks up the store and every segment of the log by name, and updates
+    /// [`NodeHandle::vanished_file`]. Blocks on the disk.
+    pub fn check_files(&self) {
+        if !self.shared.files.anchors.survey() {
+            return;
+        }
+        match self.vanished_file() {
+            Some(found) => tracing::error!("this member takes no writes: {found}"),
+            None => tracing::info!("the files of the log and the store are back in place"),
+        }
+        self.shared.observers.wake();
+    }
+
+    /// Describes a file that the last [`NodeHandle::check_files`] missed. The log takes no writes
+    /// meanwhile.
     pub fn vanished_file(&self) -> Option<String> {
-        let checked = self.shared.files.anchors.check();
-        let (_, path, _, why) = checked.err()?.into_parts();
-        Some(format!("{}: {why}", path.display()))
+        let path = self.shared.files.anchors.missing()?;
+        let why = "was removed, renamed or replaced while it was in use";
+        Some(format!("{} {why}", path.display()))
     }
 
     /// Makes this member avoid leadership from now on, in favour of undamaged members, because

@@ -14,6 +14,16 @@ use crate::runtime::task::boxed;
 use crate::service::{Service, encoded, propose_own};
 use crate::tuning::{FILE_CHECK_INTERVAL, LEAVE_RETRY_INTERVAL, PUBLISH_RETRY_INTERVAL};
 
+impl Service {
+    /// Looks up the files of the log and the store. Returns whether all are in place.
+    pub(crate) async fn check_files(&self) -> bool {
+        let node = self.node.clone();
+        // The task fails only while the runtime shuts down.
+        let _ = tokio::task::spawn_blocking(move || node.check_files()).await;
+        self.node.vanished_file().is_none()
+    }
+}
+
 impl RunningNode {
     /// Logs when the replacement of a damaged member is promoted to voter.
     pub(super) fn watch_healing(&mut self, started: Instant) {
@@ -45,21 +55,14 @@ impl RunningNode {
         }));
     }
 
-    /// Reports a file of the log or the store as damaged once it has lost its name. The log refuses
-    /// writes by itself. With this report, the member also heals, even if it is idle.
+    /// Looks up the files of the log and the store at intervals. Commits alone would miss an older
+    /// segment, and any file of an idle member.
     pub(super) fn watch_files(&mut self) {
-        let node = self.node.handle().clone();
+        let service = Arc::clone(&self.service);
         self.tasks.spawn(boxed(async move {
-            while node.found_damage().is_none() {
+            loop {
                 tokio::time::sleep(FILE_CHECK_INTERVAL).await;
-                let node = node.clone();
-                let check = move || {
-                    if let Some(found) = node.vanished_file() {
-                        node.report_damage(found);
-                    }
-                };
-                // The task fails only while the runtime shuts down.
-                let _ = tokio::task::spawn_blocking(check).await;
+                service.check_files().await;
             }
         }));
     }
@@ -119,26 +122,35 @@ impl RunningNode {
         std::future::pending().await
     }
 
-    /// Waits until corruption is found in this member's files and the other members can continue
+    /// Waits until a file of this member is corrupt or gone, and the other members can continue
     /// without this member. Returns the description. Until then, and with `--auto-heal=false`, the
     /// member serves all intact data.
     pub async fn damaged(service: Arc<Service>, config: &Config) -> String {
         let handle = &service.node;
-        handle.until(|| handle.found_damage().is_some()).await;
-        handle.avoid_leading();
         if !config.auto_heal {
+            handle.until(|| handle.found_damage().is_some()).await;
+            handle.avoid_leading();
             return std::future::pending().await;
         }
+        let fault = || handle.found_damage().or_else(|| handle.vanished_file());
         let cluster = &service.cluster;
         let mut last = None;
-        while let Err(waits_for) = cluster.leave.try_leave(handle, &cluster.dialer).await {
+        loop {
+            handle.until(|| fault().is_some()).await;
+            // A vanished file may return at any time.
+            let Some(found) = fault() else { continue };
+            if handle.found_damage().is_some() {
+                handle.avoid_leading();
+            }
+            let Err(waits_for) = cluster.leave.try_leave(handle, &cluster.dialer).await else {
+                return found;
+            };
             if last.as_ref() != Some(&waits_for) {
                 tracing::warn!("damage was found, but this member keeps serving: {waits_for}");
                 last = Some(waits_for);
             }
             tokio::time::sleep(LEAVE_RETRY_INTERVAL).await;
         }
-        handle.found_damage().unwrap_or_default()
     }
 
     /// Waits until this member is removed from the cluster.

@@ -22,6 +22,10 @@ const LOSSES: [fn(&Member); 5] = [
     |it| replace_by_copy(&files(&it.files(), ".db")[0]),
 ];
 
+fn misses_file(member: &Member) -> bool {
+    member.get("/health").1.contains("FILE MISSING")
+}
+
 fn takes_write(member: &Member) -> bool {
     let endpoint = member.endpoint();
     run_varvectl(&[
@@ -43,13 +47,7 @@ async fn a_sole_member_without_its_files_takes_no_write_and_still_gives_a_snapsh
         put(&cluster.client(), "early", "1").await.unwrap();
         lose(member);
         assert!(!takes_write(member));
-        member.wait_for_log("removed, renamed or replaced");
-        assert!(
-            member
-                .get("/health")
-                .1
-                .contains("removed, renamed or replaced")
-        );
+        wait_until("it misses the file", || misses_file(member));
         assert_eq!(get(&cluster.client(), "early").await.unwrap(), "1");
         let file = cluster.path().join("saved");
         let endpoint = member.endpoint();
@@ -65,18 +63,43 @@ async fn a_sole_member_without_its_files_takes_no_write_and_still_gives_a_snapsh
 }
 
 #[tokio::test]
-async fn a_sole_member_takes_writes_again_once_its_directory_is_back() {
+async fn a_sole_member_is_healthy_again_once_its_directory_or_an_older_segment_is_back() {
     let mut cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
+    let oldest = member.files().join("wal/0000000000000001.wal");
+    let client = cluster.client();
+    for _ in 0..6 {
+        put(&client, "large", &"v".repeat(1_000_000)).await.unwrap();
+    }
     let away = cluster.path().join("away");
-    fs::rename(&member.data_dir, &away).unwrap();
-    assert!(!takes_write(member));
-    fs::rename(&away, &member.data_dir).unwrap();
-    wait_until("it takes a write", || takes_write(member));
+    for path in [&oldest, &member.data_dir] {
+        fs::rename(path, &away).unwrap();
+        wait_until("it misses the file", || misses_file(member));
+        assert!(!takes_write(member));
+        assert!(misses_file(member));
+        assert!(member.get("/livez").0.contains(" 200"));
+        fs::rename(&away, path).unwrap();
+        wait_until("it takes a write", || takes_write(member));
+        wait_until("it is healthy", || member.get("/health").0.contains(" 200"));
+    }
     cluster.members[0].kill();
     cluster.spawn(0);
     cluster.wait_healthy();
     assert_eq!(get(&cluster.client(), "late").await.unwrap(), "1");
+}
+
+#[tokio::test]
+async fn no_member_closes_its_files_to_heal_if_all_have_lost_theirs() {
+    let cluster = Cluster::start(3, &[]);
+    wait_published(&cluster).await;
+    for member in &cluster.members {
+        fs::remove_dir_all(&member.data_dir).unwrap();
+    }
+    assert!(!takes_write(&cluster.members[0]));
+    for member in &cluster.members {
+        member.wait_for_log("keeps serving");
+    }
+    assert!(cluster.members.iter().all(misses_file));
 }
 
 #[tokio::test]

@@ -6,13 +6,13 @@ use crate::wal::segment::segment_path;
 const STORE: &str = "/data/store";
 const ELSEWHERE: &str = "/data/elsewhere";
 
-fn anchored(disk: &SimDisk) -> Wal {
+fn anchored(disk: &SimDisk) -> (Wal, Arc<Anchors>) {
     let (mut wal, ..) = open(disk).unwrap();
     disk.open(Path::new(STORE), OpenMode::Create).unwrap();
-    let anchors = Anchors::new(Arc::new(disk.clone()));
+    let anchors = Arc::new(Anchors::new(Arc::new(disk.clone())));
     anchors.set_store(Path::new(STORE));
-    wal.anchor(Arc::new(anchors)).unwrap();
-    wal
+    wal.anchor(Arc::clone(&anchors)).unwrap();
+    (wal, anchors)
 }
 
 fn write(wal: &mut Wal, number: u8) -> Result<Committed> {
@@ -27,7 +27,7 @@ fn no_group_is_acknowledged_while_the_segment_or_the_store_is_gone_or_replaced()
     for count in 0..32 {
         for is_store in [false, true] {
             let disk = SimDisk::new();
-            let mut wal = anchored(&disk);
+            let (mut wal, _) = anchored(&disk);
             (0..count).for_each(|number| _ = write(&mut wal, number).unwrap());
             let active = wal
                 .stats()
@@ -55,7 +55,7 @@ fn no_group_is_acknowledged_while_the_segment_or_the_store_is_gone_or_replaced()
 #[test]
 fn a_log_whose_files_were_replaced_removes_none_of_them() {
     let disk = SimDisk::new();
-    let mut wal = anchored(&disk);
+    let (mut wal, _) = anchored(&disk);
     (0..32).for_each(|number| _ = write(&mut wal, number).unwrap());
     let names = disk.list(dir()).unwrap();
     for name in &names {
@@ -64,4 +64,23 @@ fn a_log_whose_files_were_replaced_removes_none_of_them() {
     }
     wal.release(wal.next_lsn());
     assert_eq!(disk.list(dir()).unwrap(), names);
+}
+
+#[test]
+fn a_survey_misses_an_older_segment_until_it_returns_and_no_released_one() {
+    let disk = SimDisk::new();
+    let (mut wal, anchors) = anchored(&disk);
+    (0..32).for_each(|number| _ = write(&mut wal, number).unwrap());
+    let oldest = segment_path(dir(), 1);
+    disk.rename(&oldest, Path::new(ELSEWHERE)).unwrap();
+    assert!(anchors.survey());
+    assert_eq!(anchors.missing().as_ref(), Some(&oldest));
+    assert!(matches!(write(&mut wal, 99), Err(WalError::NoSpace(_))));
+
+    disk.rename(Path::new(ELSEWHERE), &oldest).unwrap();
+    assert!(anchors.survey());
+    write(&mut wal, 32).unwrap();
+    wal.release(wal.next_lsn());
+    assert!(!disk.exists(&oldest).unwrap());
+    assert!(!anchors.survey());
 }

@@ -25,6 +25,8 @@ pub(super) enum Unhealthy {
     NoLeader,
     #[error("PEER URL:{doubt}")]
     Absent { doubt: String },
+    #[error("FILE MISSING:{found}")]
+    Vanished { found: String },
     #[error("DISK FULL")]
     DiskFull,
     #[error("REMOVED:{why}")]
@@ -95,6 +97,10 @@ pub(super) async fn check(service: &Service, serializable: bool) -> Result<(), U
     let view = if serializable {
         service.node.view()
     } else {
+        // Liveness probes must pass, because the open files may be the last copy of the data.
+        if let Some(found) = service.node.vanished_file() {
+            return Err(Unhealthy::Vanished { found });
+        }
         if let Some(doubt) = service
             .cluster
             .presence

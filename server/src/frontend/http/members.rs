@@ -21,10 +21,12 @@ pub(super) async fn members(service: &Service, request: &Request<Incoming>) -> R
     let query = request.uri().query().unwrap_or("");
     let pairs = || query.split('&');
     let leaving = pairs().find_map(|pair| pair.strip_prefix("leaves="));
+    // A member without its files takes no writes, so the others have no quorum with it.
+    let can_stay = leaving.is_some() && service.check_files().await;
     let stays = leaving.is_none_or(|id| {
         let id = u64::from_str_radix(id, 16);
         let id = id.ok().filter(|id| is_from(service, request, *id));
-        id.is_some_and(|id| service.cluster.leave.promise(id, Instant::now()))
+        can_stay && id.is_some_and(|id| service.cluster.leave.promise(id, Instant::now()))
     });
     let certainty = if stays && pairs().any(|pair| pair == "confirm=true") {
         certainty(service).await

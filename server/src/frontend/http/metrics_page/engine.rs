@@ -210,7 +210,7 @@ impl Samples for Milliseconds<'_> {
 pub(super) fn scrub(page: &mut Page, service: &Service) {
     // If the node is damaged, report at least one damaged place, because not every engine counts
     // corruption that a request has encountered.
-    let is_damaged = service.node.damage().is_some();
+    let is_damaged = service.node.damage().is_some() || service.node.vanished_file().is_some();
     let places = service.node.known_damage().places.max(is_damaged.into());
     metrics! { page:
         gauge "varve_damaged_places" = places,
