@@ -136,10 +136,22 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
 }
 
 fn import(args: ImportArgs) -> Result<String, MigrateError> {
-    let data_dir = match args.data_dir {
-        Some(given) => given,
-        None => crate::location::find(format!("{}.varve", args.name).as_ref())?,
+    let default = PathBuf::from(format!("{}.varve", args.name));
+    let mut data_dir = match &args.data_dir {
+        Some(given) => given.clone(),
+        None => crate::location::find(&default)?,
     };
+    let mut advice = String::new();
+    // etcd's own directory is a namesake of the default, but cannot be the target.
+    let source = args.from.canonicalize().ok();
+    if args.data_dir.is_none() && source.is_some() && data_dir.canonicalize().ok() == source {
+        advice = format!(
+            "move {} away, or start the node with --data-dir {}\n",
+            data_dir.display(),
+            default.display()
+        );
+        data_dir = default;
+    }
     let has_members = args.initial_cluster.is_some();
     let import = Import {
         from: args.from,
@@ -159,7 +171,7 @@ fn import(args: ImportArgs) -> Result<String, MigrateError> {
         return Err(needs_members(voters));
     }
     let imported = import.run_with_log_in(args.new_wal_dir.as_ref().map(Path::new))?;
-    Ok(describe(&import, &imported))
+    Ok(describe(&import, &imported) + &advice)
 }
 
 /// Returns the error for an import that would turn each of these members into a separate cluster.

@@ -104,11 +104,14 @@ pub fn has_member(path: &Path) -> bool {
 }
 
 /// Returns whether a directory has data, also in the middle of a restore or a move. A closed directory
-/// and a link to an unmounted volume count, because they may have data.
+/// and a link to an unmounted volume count, because they may have data. A closed `NAME` in the working
+/// directory does not, because only packages have a default without an ending.
 fn is_used(path: &Path) -> bool {
     let of_etcd = etcd_dir(path);
     let unfinished = [path.join(RESTORING), of_etcd.copy(), of_etcd.kept()];
-    let is_closed = path.is_dir()
+    let may_be_default = path.is_absolute() || stem(path) != path;
+    let is_closed = may_be_default
+        && path.is_dir()
         && fs::read_dir(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
     let is_unmounted = path.is_symlink() && !path.exists();
     has_member(path) || unfinished.iter().any(|it| it.exists()) || is_closed || is_unmounted

@@ -1,7 +1,7 @@
 //! Tests of the programs when they are started as `etcd` and `etcdctl`.
 
-use std::os::unix::fs::symlink;
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -181,6 +181,34 @@ fn nodes_and_tools_find_the_data_of_the_other_program_name_and_refuse_two_candid
     ] {
         let (code, said) = run_to_end(flags, top);
         assert!(code == Some(1) && said.contains(why), "{said}");
+    }
+}
+
+#[test]
+fn a_closed_folder_counts_as_data_only_if_a_program_has_it_as_its_default() {
+    const NOBODY: u32 = 65534;
+    let top = tempfile::tempdir().unwrap();
+    let top = top.path();
+    std::fs::set_permissions(top, PermissionsExt::from_mode(0o777)).unwrap();
+    // The folder of the build may be closed to another user.
+    let copied = Command::new("cp")
+        .arg(env!("CARGO_BIN_EXE_varve"))
+        .arg(top)
+        .status();
+    assert!(copied.unwrap().success());
+    for (closed, chosen) in [("n1", "/n1.varve\""), ("n1.etcd", "/n1.etcd\"")] {
+        std::fs::create_dir(top.join(closed)).unwrap();
+        std::fs::set_permissions(top.join(closed), PermissionsExt::from_mode(0o000)).unwrap();
+        let mut node = Command::new(top.join("varve"));
+        node.current_dir(top)
+            .arg("--name=n1")
+            .env("VARVE_INQUIRY", "1");
+        if top.metadata().unwrap().uid() == 0 {
+            node.uid(NOBODY).gid(NOBODY);
+        }
+        let said = String::from_utf8(node.output().unwrap().stdout).unwrap();
+        assert!(said.contains(chosen), "{said}");
+        std::fs::remove_dir(top.join(closed)).unwrap();
     }
 }
 

@@ -102,3 +102,21 @@ async fn data_exported_from_a_killed_or_running_node_can_be_imported() {
     let found = get(&client, "key49").await;
     assert_eq!(found.as_deref(), Some("value"));
 }
+
+#[test]
+fn an_import_of_etcds_default_directory_creates_varves_beside_it() {
+    let top = tempfile::tempdir().unwrap();
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("migrate/tests/data");
+    for (ending, name) in [
+        ("db", "snap/db"),
+        ("wal", "wal/0000000000000000-0000000000000000.wal"),
+    ] {
+        let path = top.path().join("default.etcd/member").join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::copy(fixtures.join(format!("etcd-3.4.23.crashed.{ending}")), path).unwrap();
+    }
+    let (status, said) = run_to_end(&["import", "--from", "./default.etcd/"], top.path());
+    assert_eq!(status, Some(0), "{said}");
+    assert!(said.contains("move default.etcd away"), "{said}");
+    assert!(top.path().join("default.varve/member/member").exists());
+}
