@@ -10,10 +10,10 @@ pub(crate) fn package(release: &Release) -> Result<Vec<u8>> {
     let files = files::installed(release)?;
     let control = [
         PackageEntry::file("control", control(release, &files)?),
-        PackageEntry::program("preinst", include_bytes!("../system/installing.sh")),
+        PackageEntry::program("preinst", files::BEFORE_INSTALLATION.as_bytes()),
         PackageEntry::program("postinst", include_bytes!("../system/installed.sh")),
         PackageEntry::program("prerm", include_bytes!("../system/removing.sh")),
-        PackageEntry::program("postrm", include_bytes!("../system/removed.sh")),
+        PackageEntry::program("postrm", files::AFTER_REMOVAL.as_bytes()),
     ];
     let mut package = b"!<arch>\n".to_vec();
     let mut add = |name: &str, bytes: &[u8]| {

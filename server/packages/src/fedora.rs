@@ -19,10 +19,10 @@ pub(crate) fn package(release: &Release) -> Result<Vec<u8>> {
             "Varve takes etcd's settings and answers etcd's commands, gRPC and JSON APIs. \
              This package replaces etcd.",
         )
-        .pre_install_script(include_str!("../system/installing.sh"))
+        .pre_install_script(files::BEFORE_INSTALLATION)
         .post_install_script(include_str!("../system/installed.sh"))
         .pre_uninstall_script(include_str!("../system/removing.sh"))
-        .post_uninstall_script(include_str!("../system/removed.sh"))
+        .post_uninstall_script(files::AFTER_REMOVAL)
         .requires(Dependency::script_post("shadow-utils"))
         .provides(Dependency::any("etcd"))
         .obsoletes(Dependency::any("etcd"));

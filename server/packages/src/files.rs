@@ -7,6 +7,17 @@ use std::path::{Path, PathBuf};
 use crate::error::Result;
 use crate::release::Release;
 
+/// The script that runs before an installation or update.
+pub(crate) const BEFORE_INSTALLATION: &str = concat!(
+    include_str!("../system/purge.sh"),
+    include_str!("../system/installing.sh")
+);
+/// The script that runs after a removal.
+pub(crate) const AFTER_REMOVAL: &str = concat!(
+    include_str!("../system/purge.sh"),
+    include_str!("../system/removed.sh")
+);
+
 /// The systemd unit of the node.
 const UNIT: &str = include_str!("../system/etcd.service");
 /// The systemd unit for continuous backups (`varvectl snapshot follow`). Packages install it disabled.

@@ -16,7 +16,8 @@ fi
 # This package replaces the unit of Debian's etcd, which named the member after its host. A drop-in
 # keeps that name. It is the first one, so that every other setting overrides it.
 has_run_debians_unit() {
-    dpkg-query --control-list etcd-server >/dev/null 2>&1 && [ ! -f /etc/systemd/system/etcd.service ] &&
+    # After a purge, only the diversion shows that Debian's etcd was installed.
+    [ -n "$(dpkg-divert --listpackage /etc/default/etcd)" ] && [ ! -f /etc/systemd/system/etcd.service ] &&
         { [ -d /var/lib/etcd/default/member ] || [ -e /usr/bin/etcd.former ]; }
 }
 if [ "$1 $2" = "configure " ] && has_run_debians_unit; then

@@ -1,17 +1,6 @@
-#!/bin/sh
-# Runs before an installation or update.
+# Runs before an installation or update, appended to purge.sh.
 set -e
-
-# A purge of Debian's etcd would delete /var/lib/etcd, the user etcd, the link that starts the unit
-# at boot, and /etc/default/etcd. The node uses all of them. The package's script deletes the first
-# three, so it goes. dpkg itself deletes the settings, unless they are diverted.
-for package in etcd-server etcd; do
-    if script=$(dpkg-query --control-path "$package" postrm 2>/dev/null); then
-        [ -z "$script" ] || rm -f "$script"
-        [ -n "$(dpkg-divert --listpackage /etc/default/etcd)" ] ||
-            dpkg-divert --quiet --package varve --no-rename --add /etc/default/etcd
-    fi
-done
+disarm_purge
 
 # A unit that the administrator has written would be overwritten, with the node's data directory
 # among its settings. So a copy stays in force.

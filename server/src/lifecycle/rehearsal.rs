@@ -41,6 +41,11 @@ pub async fn run(config: &Config, own_urls: &[String], other_urls: &[String]) ->
     found
 }
 
+/// Returns whether the settings have `--experimental-enable-v2v3`.
+pub fn names_v2_prefix(config: &Config) -> bool {
+    config.v2_prefix.is_some()
+}
+
 /// Fails if a file that the settings name cannot be used, apart from those of TLS and the log.
 pub(super) fn load_files(config: &Config) -> Result<(), NodeError> {
     Login::new(config).map_err(|error| NodeError::Login(error.to_string()))?;

@@ -115,6 +115,9 @@ pub(super) struct RehearsalArgs {
     /// The most that the data can count for the quota
     #[arg(long)]
     pub(super) data_bytes: u64,
+    /// The number of keys in the layout of etcd's --experimental-enable-v2v3
+    #[arg(long)]
+    pub(super) v2v3_keys: usize,
     /// A peer URL of this member
     #[arg(long)]
     pub(super) own_url: Vec<String>,

@@ -47,6 +47,7 @@ pub(super) fn run(access: &Access, host: &HostArgs, engine: Option<&str>) -> Res
         host: host.clone(),
         engine: engine.map(str::to_owned),
         data_bytes: status.db_size_in_use.unsigned_abs() + keys.leased,
+        v2v3_keys: check.v2v3_keys,
         own_url: urls(true),
         other_url: urls(false),
     })?;
@@ -76,6 +77,7 @@ struct KeyBytes {
 #[derive(Default)]
 struct Check {
     problems: usize,
+    v2v3_keys: usize,
 }
 
 impl Check {
@@ -148,6 +150,7 @@ impl Check {
                 let entry = length as u64 + ENTRY_BYTES;
                 bytes.all += entry;
                 bytes.leased += u64::from(kv.lease != 0) * entry;
+                self.v2v3_keys += usize::from(is_of_v2v3(&kv.key));
                 if length > MAX_LONG_KEY_BYTES {
                     self.problem(&format!(
                         "the key \"{}...\" has {length} bytes, and Varve takes {MAX_LONG_KEY_BYTES}: delete it, and compact",
@@ -200,6 +203,13 @@ impl Check {
         }
         Ok(())
     }
+}
+
+/// Returns whether a key has the form `PREFIX/DEPTH/k//PATH`, in which etcd keeps a file or directory
+/// of the v2 API under `--experimental-enable-v2v3`. The depth has three digits.
+fn is_of_v2v3(key: &[u8]) -> bool {
+    key.windows(8)
+        .any(|it| it[0] == b'/' && it[1..4].iter().all(u8::is_ascii_digit) && it.ends_with(b"/k//"))
 }
 
 fn bytes_in(dir: &Path) -> u64 {

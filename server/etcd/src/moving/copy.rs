@@ -18,6 +18,7 @@ use super::comparison::Comparison;
 use super::error::{MoveError, Result, refuse, say};
 use super::etcd::{Etcd, snapshot_file};
 use super::events::{Messages, Spool, Watch};
+use super::purge;
 use super::signals::{Alarms, Replacer, SNAPSHOT_FENCE};
 use crate::tuning::{
     COPY_SURVEY_INTERVAL, DECISION_SPREAD_PERIOD, ETCD_CALL_TIMEOUT, ETCD_RETRY_INTERVAL,
@@ -29,12 +30,16 @@ const MAX_RESTARTS: usize = 2;
 /// The first word of the line that `move copy` prints when it is ready for the switch.
 pub(super) const READY: &str = "ready:";
 
+/// A check that the host can replace etcd. It runs before each grant of the copy's ready lease.
+type HostCheck<'c> = &'c mut dyn FnMut() -> Result<()>;
+
 /// Returns etcd's last revision once the switch is decided.
 pub(super) fn run(
     access: &Access,
     host: &HostArgs,
     engine: &'static str,
     replacer: Replacer,
+    check_host: HostCheck<'_>,
 ) -> Result<i64> {
     let dir = host.dir();
     if !dir.is_of_etcd() && dir.kept().exists() {
@@ -62,12 +67,14 @@ pub(super) fn run(
     let mut restarts = 0;
     let mut reported = String::new();
     loop {
-        match attempt(access, &dir, engine, identity, replacer) {
+        match attempt(access, &dir, engine, identity, replacer, check_host) {
             Ok(revision) => {
+                let decided_at = Instant::now();
+                purge::disarm(&dir.path);
                 say!(
                     "switched at revision {revision}: etcd must now be killed, and Varve started with its flags"
                 );
-                sleep(DECISION_SPREAD_PERIOD);
+                sleep(DECISION_SPREAD_PERIOD.saturating_sub(decided_at.elapsed()));
                 return Ok(revision);
             }
             Err(MoveError::Outdated(why)) if restarts < MAX_RESTARTS => {
@@ -110,6 +117,7 @@ fn attempt(
     engine: &'static str,
     identity: EtcdIdentity,
     replacer: Replacer,
+    check_host: HostCheck<'_>,
 ) -> Result<i64> {
     let mut earlier = LiveCopy::open(dir, engine)?;
     // Check for a decided switch before connecting to etcd, which has no quorum once other hosts
@@ -139,6 +147,7 @@ fn attempt(
         dir,
         member_id: identity.member_id,
         replacer,
+        check_host,
         watch,
         comparison: Comparison::new(&copy.view())?,
         copy,
@@ -216,6 +225,7 @@ struct Follower<'e> {
     dir: &'e EtcdDir,
     member_id: u64,
     replacer: Replacer,
+    check_host: HostCheck<'e>,
     watch: Watch<'e>,
     copy: LiveCopy,
     comparison: Comparison,
@@ -275,8 +285,11 @@ impl Follower<'_> {
         self.survey()?;
         self.copy.checkpoint()?;
         let is_ready = keeps_up && self.comparison.is_done();
-        if is_ready {
-            self.etcd.show_ready(self.member_id, self.replacer)?;
+        let lease = self.replacer.ready_lease(self.member_id);
+        // A fenced etcd grants no lease.
+        if is_ready && !self.etcd.renew_ready(lease)? && alarms.fence().is_none() {
+            (self.check_host)()?;
+            self.etcd.grant_ready(lease)?;
         }
         match (std::mem::replace(&mut self.is_ready, is_ready), is_ready) {
             (false, true) => {

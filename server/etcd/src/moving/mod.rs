@@ -24,6 +24,7 @@ mod grpc;
 mod pages;
 mod prepare;
 mod process;
+mod purge;
 mod rehearsal;
 mod signals;
 mod snapshot;
@@ -58,7 +59,7 @@ fn run(cli: MoveCli) -> Result<()> {
         MoveCommand::Prepare(args) => prepare::run(&access, &args),
         MoveCommand::Check(host) => check::run(&access, &host, None),
         MoveCommand::Copy { host, engine } => {
-            copy::run(&access, &host, engine, Replacer::Operator).map(drop)
+            copy::run(&access, &host, engine, Replacer::Operator, &mut || Ok(())).map(drop)
         }
         MoveCommand::Switch { timeout, wait } => switch::run(&access, timeout, wait),
         MoveCommand::Undo(args) => undo::run(&access, args),

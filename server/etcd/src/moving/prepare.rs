@@ -45,7 +45,13 @@ const NEEDED_CALLS: [&str; 10] = [
 ];
 
 pub(super) fn run(access: &Access, args: &PrepareArgs) -> Result<()> {
-    let unit = Unit::find(&args.unit)?;
+    let mut unit = Unit::find(&args.unit)?;
+    if unit.process.shares_program() {
+        say!(
+            "note: another process runs {}, and must move before it restarts",
+            unit.program.display()
+        );
+    }
     let path = unit.host.data_dir.join("move.log");
     let log = File::options().create(true).append(true).open(&path)?;
     if let Err(TryLockError::WouldBlock) = log.try_lock() {
@@ -64,9 +70,16 @@ pub(super) fn run(access: &Access, args: &PrepareArgs) -> Result<()> {
     let etcds_cluster = unit.host.dir().identity()?.cluster_id;
     let staged = unit.stage()?;
     unit.check_restart(&staged)?;
+    let host = unit.host.clone();
     loop {
+        let mut check_again = || {
+            // etcd may have restarted as another process.
+            unit = Unit::find(&args.unit)?;
+            unit.host = host.clone();
+            unit.check_restart(&staged)
+        };
         let engine = backend::default_name();
-        let revision = copy::run(access, &unit.host, engine, Replacer::Prepare)?;
+        let revision = copy::run(access, &host, engine, Replacer::Prepare, &mut check_again)?;
         if unit.pause_if_sealed()? {
             unit.replace(staged)?;
             return Successors::at(access, etcds_cluster).wait(revision, SUCCESSOR_TIMEOUT);
@@ -154,12 +167,6 @@ impl<'n> Unit<'n> {
         if file_id(&program) != file_id(&process.view_of(&program)) {
             refuse!(
                 "unit {name} has its own view of {}, so it cannot be replaced from here: use `varve-etcd move copy`",
-                program.display()
-            );
-        }
-        if process.shares_program() {
-            say!(
-                "note: another process runs {}, and must move before it restarts",
                 program.display()
             );
         }

@@ -6,6 +6,7 @@ use std::process::Command;
 use varve::config::{self, Called, Config, Invocation};
 use varve::lifecycle::rehearsal::{self, Findings};
 use varve_migrate::in_place::EtcdDir;
+use varve_types::counted;
 
 use super::arguments::{OWN_PROGRAM, RehearsalArgs, flag};
 use super::check::megabytes;
@@ -26,6 +27,7 @@ pub(super) fn start(args: &RehearsalArgs) -> Result<Findings> {
         command.arg(flag("wal-dir", std::path::absolute(path)?));
     }
     command.arg(flag("data-bytes", args.data_bytes.to_string()));
+    command.arg(flag("v2v3-keys", args.v2v3_keys.to_string()));
     command.args(args.engine.iter().map(|it| flag("engine", it)));
     command.args(args.own_url.iter().map(|it| flag("own-url", it)));
     command.args(args.other_url.iter().map(|it| flag("other-url", it)));
@@ -69,6 +71,13 @@ fn rehearse(args: &RehearsalArgs, found: &mut Findings) -> Result<()> {
     };
     found.notes.extend_from_slice(&config.warnings);
     check_quota(args.data_bytes, config.quota_bytes, found);
+    if args.v2v3_keys > 0 && rehearsal::names_v2_prefix(&config) {
+        found.problems.push(format!(
+            "the v2 API has {} under --experimental-enable-v2v3, in a layout that Varve's /v2 does not read: \
+             save them through /v2, restart etcd without that flag, and write them again after the move",
+            counted(args.v2v3_keys, "key")
+        ));
+    }
     let engine = config.engine.name();
     if let Some(wanted) = args.engine.as_ref().filter(|it| *it != engine) {
         let why =

@@ -146,16 +146,28 @@ impl Etcd {
         }
     }
 
-    /// Signals for a few seconds that this member's copy is ready.
-    pub(super) fn show_ready(&self, member_id: u64, replacer: Replacer) -> Result<()> {
-        let id = replacer.ready_lease(member_id);
+    /// Renews the [ready lease](Replacer::ready_lease) `id`. Returns false if it does not exist.
+    pub(super) fn renew_ready(&self, id: i64) -> Result<bool> {
         // Renew the lease only if it has not expired. While etcd is fenced, a keep-alive of an
         // expired lease would wait forever for the lease's revocation.
         if self.runtime.block_on(self.lease(id))?.ttl > 0 {
             let renewed =
                 self.call::<LeaseKeepAliveResponse>("Lease/LeaseKeepAlive", LeaseIdRequest { id });
-            return renewed.map(drop);
+            return renewed.map(|_| true);
         }
+        Ok(false)
+    }
+
+    /// Revokes the ready lease `id`, so that its copy checks its host again.
+    pub(super) fn revoke_ready(&self, id: i64) -> Result<()> {
+        match self.call("Lease/LeaseRevoke", LeaseIdRequest { id }) {
+            Err(error) if error.is(ApiError::LeaseNotFound) => Ok(()),
+            revoked => revoked,
+        }
+    }
+
+    /// Signals for a few seconds that the copy with the ready lease `id` is ready.
+    pub(super) fn grant_ready(&self, id: i64) -> Result<()> {
         let ttl = READY_LEASE_TTL;
         match self.call("Lease/LeaseGrant", LeaseGrantRequest { id, ttl }) {
             Err(error) if error.is(ApiError::LeaseExists) || error.is(ApiError::Corrupt) => Ok(()),

@@ -15,7 +15,7 @@ use super::etcd::Etcd;
 use super::signals::{Replacer, SNAPSHOT_FENCE};
 use super::successor::Successors;
 use crate::tuning::{
-    ETCD_CALL_TIMEOUT, ETCD_RETRY_INTERVAL, READY_LEASE_TTL, SIGNAL_POLL_INTERVAL,
+    ETCD_CALL_TIMEOUT, ETCD_RETRY_INTERVAL, INQUIRY_TIMEOUT, READY_LEASE_TTL, SIGNAL_POLL_INTERVAL,
     SUCCESSOR_TIMEOUT, SWITCH_TIMEOUT, SWITCH_TIMEOUT_WRITES,
 };
 
@@ -55,6 +55,10 @@ pub(super) fn run(
             refuse!("etcd has an alarm of its own: see `etcdctl alarm list`. Nothing was changed");
         }
         expect_ready(&etcd, &members)?;
+        if is_prepared {
+            check_units(&etcd, &members)?;
+            expect_ready(&etcd, &members)?;
+        }
     } else {
         say!("an earlier run has ended etcd's writes, and this one continues");
     }
@@ -124,6 +128,28 @@ fn expect_ready(etcd: &Etcd, members: &[Member]) -> Result<()> {
              Nothing was changed",
             late.join(", ")
         );
+    }
+    Ok(())
+}
+
+/// Makes each prepared host try Varve in its unit again, because the settings may have changed. This
+/// revokes the ready leases, and a host grants its own anew only after that check.
+fn check_units(etcd: &Etcd, members: &[Member]) -> Result<()> {
+    say!("each prepared host checks its unit again, while etcd still takes writes");
+    for member in members {
+        etcd.revoke_ready(Replacer::Prepare.ready_lease(member.id))?;
+    }
+    let due = Instant::now() + INQUIRY_TIMEOUT;
+    for Member { id, name, .. } in members {
+        while etcd.replacer(*id, true)?.is_none() {
+            if Instant::now() > due {
+                refuse!(
+                    "{name} has not confirmed that its unit can start Varve: see DATA/move.log there, mend the \
+                     cause, and run `varve-etcd move prepare` again. Nothing was changed"
+                );
+            }
+            sleep(SIGNAL_POLL_INTERVAL);
+        }
     }
     Ok(())
 }

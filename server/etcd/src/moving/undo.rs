@@ -8,6 +8,7 @@ use varve_migrate::in_place::{EtcdDir, GivenWay};
 use super::arguments::{Access, UndoArgs, given_path};
 use super::error::{Result, refuse, say};
 use super::etcd::Etcd;
+use super::purge;
 use super::signals::SNAPSHOT_FENCE;
 use crate::tuning::ETCD_RETRY_INTERVAL;
 
@@ -42,7 +43,10 @@ pub(super) fn run(access: &Access, args: UndoArgs) -> Result<()> {
                 sleep(ETCD_RETRY_INTERVAL);
             }
             Err(error) => return Err(error),
-            Ok(()) => return Ok(dir.remove_undone()?),
+            Ok(()) => {
+                purge::rearm(&dir.path);
+                return Ok(dir.remove_undone()?);
+            }
         }
     }
 }

@@ -4,6 +4,7 @@ use varve_testing::skip;
 
 use crate::bundles::START_NEIGHBOUR;
 use crate::network::Network;
+use crate::package::BUILD_DEBIANS_ETCD;
 use crate::{assert_has, commands, network};
 
 const WITH_SYSTEMD: (&str, &str) = ("migration.md", "With systemd");
@@ -116,7 +117,7 @@ fn the_manuals_commands_move_a_hardened_unit_back_and_forth_beside_a_running_nei
 #[test]
 #[ignore = "needs etcd"]
 fn a_switch_fails_with_the_way_back_if_varve_does_not_start() {
-    let Some(site) = Site::start(1, "", "") else {
+    let Some(site) = Site::start(1, "ExecStartPre=/usr/bin/test ! -e /broken", "") else {
         return;
     };
     let [prepare, switch] = commands(WITH_SYSTEMD);
@@ -146,7 +147,7 @@ fn a_switch_fails_with_the_way_back_if_varve_does_not_start() {
     }
     site.on(1, &format!("rm -r {DROP_IN}; systemctl daemon-reload"))
         .unwrap();
-    site.on(1, &format!("cp site.env /etc; {prepare} rm /etc/site.env"))
+    site.on(1, &format!("cp site.env /etc; {prepare} touch /broken"))
         .unwrap();
     let said = site
         .switch(&format!("{} --wait 3s", switch.trim()))
@@ -157,14 +158,51 @@ fn a_switch_fails_with_the_way_back_if_varve_does_not_start() {
     let (_, way_back) = said.split_once("paths:\n").unwrap();
     site.on(
         1,
-        &format!(
-            "cp site.env /etc\n{}",
-            way_back.replace("DATA", "/var/lib/etcd")
-        ),
+        &format!("rm /broken\n{}", way_back.replace("DATA", "/var/lib/etcd")),
     )
     .unwrap();
     site.on(1, "./etcdctl put second 2").unwrap();
     assert!(!site.runs_varve());
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn an_edit_after_the_preparation_stops_the_switch_before_etcd_refuses_writes() {
+    let Some(site) = Site::start(1, "", "") else {
+        return;
+    };
+    let [prepare, switch] = commands(WITH_SYSTEMD);
+    let edit = format!("{prepare} echo ETCD_DATA_DIR=/var/lib/other >>/etc/site.env");
+    site.on(1, &edit).unwrap();
+    let said = site.switch(&switch).unwrap_err();
+    assert_has(&said, "n1 has not confirmed");
+    assert!(!said.contains("refuses writes"), "{said}");
+    let log = site.on(1, "./etcdctl put second 2; cat /var/lib/etcd/move.log");
+    assert_has(&log.unwrap(), "another --data-dir");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_purge_of_debians_etcd_leaves_the_data_from_the_switch_until_an_undo() {
+    let Some(site) = Site::start(1, "", "") else {
+        return;
+    };
+    site.0.run(BUILD_DEBIANS_ETCD);
+    site.0.run("scp -r etcd-server.deb 10.0.0.1:");
+    site.on(1, "dpkg -i etcd-server.deb").unwrap();
+    let state = "dpkg-query --control-list etcd-server; dpkg-divert --list varve";
+    let before = site.on(1, state);
+    let [prepare, switch] = commands(WITH_SYSTEMD);
+    let [undo] = commands(("migration.md", "Undo"));
+    site.on(1, &prepare).unwrap();
+    site.switch(&switch).unwrap();
+    site.on(1, &undo).unwrap();
+    assert_eq!(site.on(1, state), before);
+
+    site.on(1, &prepare).unwrap();
+    site.switch(&switch).unwrap();
+    let purge = "dpkg --purge etcd-server; ls /etc/default/etcd /var/lib/etcd/member/member";
+    site.on(1, purge).unwrap();
 }
 
 #[test]

@@ -48,7 +48,7 @@ fn a_drop_in_sets_the_data_directory_but_an_update_never_changes_the_one_in_use(
 }
 
 /// Builds `etcd-server.deb`, whose purge does what Debian's does.
-const BUILD_DEBIANS_ETCD: &str = r#"mkdir -p etcd/DEBIAN etcd/etc/default; cd etcd
+pub(crate) const BUILD_DEBIANS_ETCD: &str = r#"mkdir -p etcd/DEBIAN etcd/etc/default; cd etcd
     touch etc/default/etcd; echo /etc/default/etcd >DEBIAN/conffiles
     printf '%s\n' 'Package: etcd-server' 'Version: 3.4' 'Architecture: all' 'Maintainer: none' 'Description: etcd' >DEBIAN/control
     printf '%s\n' '#!/bin/sh' '[ $1 != purge ] || { userdel -f etcd; rm -rf /var/lib/etcd; }' >DEBIAN/postrm

@@ -46,6 +46,20 @@ fn all_hosts_make_equal_copies_although_a_compaction_removed_part_of_a_transacti
 
 #[test]
 #[ignore = "needs etcd"]
+fn keys_that_etcd_keeps_for_v2_in_its_v3_store_prevent_a_move() {
+    let Some(site) = Site::start(1, &["--enable-v2", "--experimental-enable-v2v3=/v2"]) else {
+        return;
+    };
+    site.on_host(0, "check").succeeds_with("can move");
+    let port = site.cluster.members[0].client_port;
+    let form = ("application/x-www-form-urlencoded", "value=1");
+    assert_eq!(send_as(port, "PUT", "/v2/keys/a", form).status, 201);
+    site.on_host(0, "check")
+        .fails_with("under --experimental-enable-v2v3");
+}
+
+#[test]
+#[ignore = "needs etcd"]
 fn a_v2_key_written_while_etcd_is_being_copied_aborts_the_switch_to_varve() {
     let Some(site) = Site::start(1, &["--enable-v2"]) else {
         return;
