@@ -10,6 +10,8 @@ use varve_engine::backend::Direction;
 use varve_engine::mvcc::{MvccError, View};
 use varve_types::{KeyRange, KeyValueRef};
 
+use crate::auth::Auth;
+
 /// The name of the record.
 pub const RECORD: &[u8] = b"raft/v2-prefix";
 
@@ -22,9 +24,17 @@ pub fn stored(view: &View) -> Result<Option<Vec<u8>>, MvccError> {
     view.meta(RECORD)
 }
 
+/// Returns whether clients may depend on the v2 API without a prefix: it may have written keys, or its
+/// users have rights that a prefix would void.
+pub fn may_be_used(view: &View, auth: &Auth) -> bool {
+    let roles = auth.roles().filter_map(|name| auth.role(name));
+    let has_rights = roles.flatten().any(|right| right.key.starts_with(b"/"));
+    has_rights || auth.allows_guests() || has_shared_keys(view)
+}
+
 /// Returns whether the v2 API may have written keys without a prefix. Reads up to all keys that start
 /// with a slash. A store that cannot be read may have such keys.
-pub fn has_shared_keys(view: &View) -> bool {
+fn has_shared_keys(view: &View) -> bool {
     let mut is_found = false;
     let paths = KeyRange::Between(b"/", b"0");
     let scanned = view.scan(paths, 0, Direction::Forward, &mut |kv| {
@@ -38,7 +48,7 @@ pub fn has_shared_keys(view: &View) -> bool {
 }
 
 /// Returns whether a key is the marker of a directory, or a file in the root. The v2 API writes every
-/// other file together with the marker of its directory.
+/// other file together with the marker of its directory, unless a role forbids that.
 fn may_be_of_v2(kv: &KeyValueRef<'_>) -> bool {
     let is_marker = kv.key.ends_with(b"/") && kv.value.is_empty();
     is_marker || !kv.key[1..].contains(&b'/')

@@ -202,10 +202,10 @@ pub(crate) const AUTO_COMPACTION_INTERVAL_MAX: Duration = Duration::from_secs(30
 pub(crate) const DISK_ROOM_BYTES: u64 = 256 << 20;
 
 /// Interval at which a member compares the room on its disk with [`DISK_ROOM_BYTES`].
-pub(crate) const DISK_ROOM_POLL_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const DISK_ROOM_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The history that is not compacted for room on a disk.
-pub(crate) const HISTORY_KEPT_ON_TIGHT_DISK: Duration = Duration::from_secs(3600);
+/// The bytes of history up to which none is compacted for room on a disk. Something else has filled it then.
+pub(crate) const HISTORY_KEPT_ON_TIGHT_DISK_BYTES: u64 = 64 << 20;
 
 /// Interval at which an idle wait of `/v2` checks that the cluster still has the same key prefix.
 pub(crate) const V2_PREFIX_POLL_INTERVAL: Duration = Duration::from_secs(5);

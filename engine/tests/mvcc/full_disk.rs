@@ -8,10 +8,14 @@ use varve_engine::backend::{Applied, Upkeep, VacuumExtent};
 use varve_engine::btree::{Btree, Options};
 use varve_engine::disk::SimDisk;
 use varve_engine::mvcc::{BatchOptions, MvccError, Store};
-use varve_types::{Command, CompactionRequest, DeleteRangeRequest, PutRequest};
+use varve_types::{
+    ClusterVersion, Command, CompactionRequest, DeleteRangeRequest, KeyRange, LeaseGrantRequest,
+    LeaseRevokeRequest, PutRequest,
+};
 
 fn apply<'a>(store: &mut Store, commands: impl IntoIterator<Item = Command<'a>>) -> i64 {
     let mut txn = store.begin(BatchOptions::default()).unwrap();
+    txn.follow(ClusterVersion::NEWEST);
     for command in commands {
         txn.apply(&command).unwrap().result.unwrap();
     }
@@ -87,6 +91,38 @@ fn a_deletion_and_a_compaction_free_space_on_a_full_disk() {
         let left = vacuum(&mut store);
         assert!(left < full * 3 / 4, "{left} of {full} bytes are left");
         store.check().unwrap();
+    }
+}
+
+#[test]
+fn a_large_lease_with_other_keys_between_its_own_ends_on_a_full_disk() {
+    for (keys, run) in [(30_000, 1000), (30_000, 50)] {
+        let names: Vec<_> = (0..keys).map(|number| format!("{number:0200}")).collect();
+        let hashes = [false, true].map(|is_full| {
+            let disk = SimDisk::new();
+            let tree = Btree::open(&disk, Path::new("/store"), Options { map_bytes: 1 << 28 });
+            let mut store = Store::open(Arc::new(tree.unwrap())).unwrap();
+            let grant = Command::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 });
+            apply(&mut store, [grant]);
+            let puts = names.iter().enumerate().map(|(number, name)| {
+                let mut put = PutRequest::new(name.as_bytes(), b"v");
+                put.lease = i64::from(number % run != 0);
+                Command::Put(put)
+            });
+            let filled = apply(&mut store, puts);
+            store.backend().checkpoint().unwrap();
+            disk.set_capacity(is_full.then(|| disk.used_bytes()));
+
+            let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: 1 });
+            assert_eq!(apply(&mut store, [revoke]), filled + 1);
+            let left = store.view().count(KeyRange::From(b"\0"), 0).unwrap();
+            assert_eq!(left, (keys / run) as i64);
+            compact(&mut store, filled + 1);
+            tidy(&mut store);
+            store.check().unwrap();
+            store.view().hash()
+        });
+        assert_eq!(hashes[0], hashes[1]);
     }
 }
 

@@ -290,9 +290,16 @@ impl Auth {
     }
 
     /// Records whether anonymous requests to the v2 API may run as the user [`GUEST`].
-    pub(crate) fn open_to_guests(&mut self, is_open: bool) {
+    pub fn open_to_guests(&mut self, is_open: bool) {
         self.is_open_to_guests = Some(is_open);
         self.hash = self.hash_of_encoding();
+    }
+
+    /// Admits no guests, unless it is [recorded](Auth::open_to_guests) that they are welcome.
+    pub(crate) fn close_unless_opened(&mut self) {
+        if self.is_open_to_guests.is_none() && self.allows_guests() {
+            self.open_to_guests(false);
+        }
     }
 
     /// Replaces a random token signing key by its hash. The hash does not reveal the key, and its

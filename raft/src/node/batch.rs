@@ -417,6 +417,10 @@ impl<'a> ApplyBatch<'a> {
             if self.auth().is_enabled() {
                 self.change_users().rise(before, after);
             }
+            if self.auth().allows_guests() {
+                let line = "/v2 goes on admitting anonymous requests as the user guest";
+                self.notices.info(line.to_owned());
+            }
         }
         self.changed = Some(members);
         Ok(CommandResponse::MemberAttributes)

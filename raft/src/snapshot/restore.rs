@@ -260,18 +260,23 @@ fn adopt_users(
     let mut auth = imported.map_or_else(|| meta::auth(former), Ok)?;
     if !is_imported {
         auth.retire_key();
-    } else if auth.allows_guests() {
-        auth.open_to_guests(false);
+    } else {
+        auth.close_unless_opened();
     }
     let mut bytes = Vec::new();
     auth.encode(&mut bytes);
     Ok(txn.put_meta(meta::AUTH, &bytes)?)
 }
 
-/// Lets the v2 API keep the keys that it has written in a Varve cluster without a prefix.
+/// Gives the v2 API the keys that it had in a Varve cluster without a prefix. In etcd, it had none of the
+/// other keys.
 fn adopt_v2_keys(txn: &mut WriteTxn<'_>, former: &View) -> Result<(), RaftError> {
-    let had_no_prefix = meta::members(former)?.is_some() && v2_prefix::stored(former)?.is_none();
-    if had_no_prefix && v2_prefix::has_shared_keys(former) {
+    if v2_prefix::stored(former)?.is_some() {
+        return Ok(());
+    }
+    if meta::members(former)?.is_none() {
+        txn.put_meta(v2_prefix::RECORD, v2_prefix::DEFAULT.as_bytes())?;
+    } else if v2_prefix::may_be_used(former, &meta::auth(former)?) {
         txn.put_meta(v2_prefix::RECORD, b"")?;
     }
     Ok(())

@@ -29,7 +29,7 @@ use super::leader::{dismissal, leader_lost};
 use super::{Failure, Out, Requests, code};
 use crate::history::watch::{QuietReport, Subscriber};
 use crate::memory::Charge;
-use crate::service::{Gate, Service, WatchCursor};
+use crate::service::{Gate, Guarded, Service, WatchCursor};
 use crate::telemetry::metrics::{CODES, Kind, Kinds, add, subtract};
 
 /// Soft size limit in bytes of a watch response, which is split only between revisions. Many clients refuse
@@ -71,6 +71,7 @@ pub async fn watch(
         watches: BTreeMap::new(),
         ready: Arc::default(),
         next_id: 0,
+        proven: None,
     };
     let Err(mut failure) = stream.serve(gate, requests).await;
     if failure.code == ApiError::InvalidAuthToken.grpc_code() {
@@ -105,6 +106,8 @@ struct WatchCall<'s> {
     ready: Arc<Ready>,
     /// The next candidate id for a watch whose client did not choose an id.
     next_id: i64,
+    /// The client of the last admitted watch, and the key that signed tokens then.
+    proven: Option<(Guarded, Vec<u8>)>,
 }
 
 impl WatchCall<'_> {
@@ -166,6 +169,26 @@ impl WatchCall<'_> {
         first
     }
 
+    /// Returns the client, if it may make `request`. A stream cannot renew its token, so its user stays
+    /// logged in if the key that signs tokens is replaced. A revocation still holds.
+    async fn admit(&mut self, gate: &Gate, request: &Request<'_>) -> Result<Guarded, WireError> {
+        let auth = self.service.node.auth();
+        let admitted = match (gate.again().await, &self.proven) {
+            (Ok(gate), _) => gate,
+            (Err(error), Some((client, key)))
+                if error.api() == Some(ApiError::InvalidAuthToken) && key != auth.secret() =>
+            {
+                return Gate::new(client.clone()).admit_like(request).await.cloned();
+            }
+            (Err(error), _) => return Err(error),
+        };
+        let client = admitted.admit_like(request).await?;
+        if auth.is_enabled() {
+            self.proven = Some((client.clone(), auth.secret().to_vec()));
+        }
+        Ok(client.clone())
+    }
+
     /// Opens a watch, or returns the reason why it is refused. An error closes the stream.
     async fn create(
         &mut self,
@@ -190,15 +213,7 @@ impl WatchCall<'_> {
         } else if create.watch_id != 0 && self.watches.contains_key(&create.watch_id) {
             return Ok(Err(DUPLICATE_ID.to_owned()));
         }
-        let admit = async {
-            (gate
-                .again()
-                .await?
-                .admit_like(&Request::Watch(request))
-                .await)
-                .cloned()
-        };
-        let client = match admit.await {
+        let client = match self.admit(gate, &Request::Watch(request)).await {
             Ok(client) => client,
             Err(error) if is_about_user(&error) => return Ok(Err(reason(&error))),
             Err(error) => return Err(error),

@@ -69,6 +69,7 @@ impl RunningNode {
         if config.force_new_cluster {
             until_alone(&handle).await;
         }
+        let began_empty = handle.view().revision() == 1 && handle.auth().revision() == 1;
         peers.set_node(handle.clone());
 
         let identity = identity(config, storage, &handle);
@@ -79,7 +80,7 @@ impl RunningNode {
             identity,
             http,
             certificates: ports.certificates(),
-            lifecycle: Lifecycle::new(healed_from, damaged_sets, former_fields),
+            lifecycle: Lifecycle::new(began_empty, healed_from, damaged_sets, former_fields),
             cluster,
             node: handle,
             hub,

@@ -20,7 +20,7 @@ use crate::service::{Guarded, Service};
 use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::{
     AUTO_COMPACTION_DELAY, AUTO_COMPACTION_INTERVAL_MAX, AUTO_COMPACTION_START_DELAY,
-    DISK_ROOM_BYTES, DISK_ROOM_POLL_INTERVAL, HISTORY_KEPT_ON_TIGHT_DISK,
+    DISK_ROOM_BYTES, DISK_ROOM_POLL_INTERVAL, HISTORY_KEPT_ON_TIGHT_DISK_BYTES,
     MAINTENANCE_WARNING_INTERVAL, REVISION_COUNT_POLL_INTERVAL, REVISION_TIME_TOLERANCE,
 };
 
@@ -28,85 +28,124 @@ use crate::tuning::{
 /// for its regular interval ([`AUTO_COMPACTION_INTERVAL_MAX`]).
 const MANY_REVISIONS: i64 = 100_000;
 
-/// Compacts the store whenever this member leads and there is enough history.
+/// Compacts the store whenever this member leads and there is enough history, or its disk needs that.
 pub(super) async fn run(service: Arc<Service>) {
-    let retention = service.cluster.wishes.auto_compaction;
-    let warnings = LogLimit::new(MAINTENANCE_WARNING_INTERVAL);
-    if retention == AutoCompaction::Off && service.cluster.wishes.early_compaction {
-        tracing::info!("history stays until its room is needed");
-        return keep_room_on_disk(&service).await;
+    match service.cluster.wishes.retention() {
+        Some(AutoCompaction::Off) => tracing::info!("{}", AutoCompaction::Off),
+        Some(retention) => {
+            tracing::info!("{retention}");
+            keep_retention(&service).await;
+        }
+        None => {
+            match service.cluster.wishes.quota_bytes {
+                0 => tracing::info!("{}", AutoCompaction::Off),
+                _ => tracing::info!("history stays until its room is needed"),
+            }
+            tokio::join!(keep_retention(&service), keep_room_on_disk(&service));
+        }
     }
-    tracing::info!("{retention}");
-    let (interval, mut policy) = match retention {
-        AutoCompaction::Off => return,
-        AutoCompaction::Periodic(period) => {
-            let seen = VecDeque::new();
-            (
-                AUTO_COMPACTION_INTERVAL_MAX.min(period / 10),
-                Policy::Period { period, seen },
-            )
-        }
-        AutoCompaction::Revisions(kept) => {
-            let last = Instant::now();
-            (REVISION_COUNT_POLL_INTERVAL, Policy::Count { kept, last })
-        }
-    };
+}
+
+/// Compacts the history that is beyond the retention, whenever this member leads.
+async fn keep_retention(service: &Arc<Service>) {
+    let warnings = LogLimit::new(MAINTENANCE_WARNING_INTERVAL);
     let job = &service.metrics.auto_compaction;
-    let mut pause = interval.min(AUTO_COMPACTION_START_DELAY);
+    let mut kept = AutoCompaction::Off;
+    let mut policy = None;
+    let mut is_first = true;
     loop {
-        let revision = due_revision(&service, &mut policy);
-        if !service.node.metrics().is_leader.load(Ordering::Relaxed) {
+        let retention = retention_in_force(service).await;
+        if std::mem::replace(&mut kept, retention) != retention {
+            policy = Policy::of(retention);
+        }
+        let interval = policy
+            .as_ref()
+            .map_or(REVISION_COUNT_POLL_INTERVAL, Policy::interval);
+        let revision = policy.as_mut().and_then(|it| due_revision(service, it));
+        let waits_for_room = service.cluster.wishes.retention().is_none() && !needs_room(service);
+        if waits_for_room || !leads(service) {
             job.expect_nothing();
         } else if let Some(revision) = revision {
             job.expect_within(interval + AUTO_COMPACTION_DELAY);
-            if may_compact(&service, &warnings).await
-                && compact(&Guarded::for_node(&service), revision).await
+            if may_compact(service, retention, &warnings).await
+                && compact(&Guarded::for_node(service), revision).await
             {
                 job.complete();
             }
         }
-        tokio::time::sleep(std::mem::replace(&mut pause, interval)).await;
+        let pause = if std::mem::take(&mut is_first) {
+            interval.min(AUTO_COMPACTION_START_DELAY)
+        } else {
+            interval
+        };
+        tokio::time::sleep(pause).await;
     }
 }
 
-/// Compacts the older half of the history whenever this member's disk is short of room, which comes
-/// before the quota on a small disk. Recent history stays, because another program may have filled
-/// the disk.
+fn leads(service: &Service) -> bool {
+    service.node.metrics().is_leader.load(Ordering::Relaxed)
+}
+
+/// Returns this member's retention. A leader without one takes the longest of the other members, if their
+/// flags keep the quota from compacting.
+async fn retention_in_force(service: &Service) -> AutoCompaction {
+    if let Some(own) = service.cluster.wishes.retention() {
+        return own;
+    }
+    let members = service.node.members();
+    if !leads(service) || members.quota().is_none() || members.history_gives_way() {
+        return AutoCompaction::Off;
+    }
+    let answers = ask_members(service).await.unwrap_or_default();
+    let named = answers
+        .iter()
+        .filter_map(|(_, it)| it.as_ref()?.retention());
+    let longest = named.reduce(|most, other| if most.covers(other) { most } else { other });
+    longest.unwrap_or_default()
+}
+
+/// Compacts the oldest history whenever this member's disk is short of room, which comes before the quota
+/// on a small disk.
 async fn keep_room_on_disk(service: &Arc<Service>) {
-    let mut policy = Policy::Period {
-        period: HISTORY_KEPT_ON_TIGHT_DISK,
-        seen: VecDeque::new(),
-    };
+    let notices = LogLimit::new(MAINTENANCE_WARNING_INTERVAL);
     loop {
         tokio::time::sleep(DISK_ROOM_POLL_INTERVAL).await;
-        let Some(old) = due_revision(service, &mut policy) else {
+        let view = service.node.view();
+        let history = view.bytes_in_use().saturating_sub(view.live_bytes());
+        let may_go = service.node.members().history_gives_way() && !view.compaction_pending();
+        drop(view);
+        if history <= HISTORY_KEPT_ON_TIGHT_DISK_BYTES || !may_go {
             continue;
-        };
+        }
         let here = Arc::clone(service);
         // The disk may hang.
-        let half = tokio::task::spawn_blocking(move || half_for_room(&here)).await;
-        if let Ok(Some(half)) = half
-            && compact(&Guarded::for_node(service), half.min(old)).await
+        let found = tokio::task::spawn_blocking(move || revision_for_room(&here, history)).await;
+        if let Ok(Some(revision)) = found
+            && compact(&Guarded::for_node(service), revision).await
+            && notices.pass().is_some()
         {
             tracing::info!("compacted old history, because the disk is short of room");
         }
     }
 }
 
-/// Returns the revision in the middle of the history, if history may give way and the disk needs that.
-fn half_for_room(service: &Service) -> Option<i64> {
-    let view = service.node.view();
+/// Returns the revision after the oldest quarter of `history` bytes, if the disk is short of room.
+fn revision_for_room(service: &Service, history: u64) -> Option<i64> {
     let backend = service.node.backend();
-    let stats = backend.stats();
-    let reusable = stats.file_bytes.saturating_sub(stats.used_bytes);
-    let is_tight = backend.free_bytes().saturating_add(reusable) < DISK_ROOM_BYTES;
-    if !is_tight || !service.node.members().history_gives_way() || view.compaction_pending() {
+    let free = backend.free_bytes();
+    if free >= DISK_ROOM_BYTES {
         return None;
     }
-    let history = view.bytes_in_use() - view.live_bytes();
+    let stats = backend.stats();
+    if free + stats.file_bytes.saturating_sub(stats.used_bytes) >= DISK_ROOM_BYTES {
+        return None;
+    }
+    let view = service.node.view();
     // An error of the store is reported elsewhere.
-    view.oldest_within(view.compacted().max(1) + 1, history / 2)
-        .ok()
+    let found = view.oldest_within(view.compacted().max(1) + 1, history - history / 4);
+    // The newest revision keeps the values that it has replaced, in case that was a mistake.
+    let revision = found.ok()?.min(view.revision() - 1);
+    (revision > view.compacted().max(1)).then_some(revision)
 }
 
 /// Returns the revision to compact at, if a compaction is due and there is history to remove.
@@ -128,15 +167,25 @@ fn due_revision(service: &Service, policy: &mut Policy) -> Option<i64> {
     Some(revision)
 }
 
-/// Returns whether no other member is set to keep more history than this one.
-async fn may_compact(service: &Arc<Service>, warnings: &LogLimit) -> bool {
-    let retention = service.cluster.wishes.auto_compaction;
+/// Returns whether only a retention can make room: the quota is mostly used and compacts nothing, or there is
+/// no quota.
+fn needs_room(service: &Service) -> bool {
+    let members = service.node.members();
+    let quota = members.quota().map_or(u64::MAX, |it| it.bytes);
+    !members.history_gives_way() && service.node.view().bytes_in_use() >= quota - quota / 4
+}
+
+/// Returns whether no member is set to keep more history than `retention`. One without a retention keeps all
+/// history until its room is needed.
+async fn may_compact(service: &Service, retention: AutoCompaction, warnings: &LogLimit) -> bool {
+    let by_default = (!needs_room(service)).then_some(AutoCompaction::Off);
     let Some(answers) = ask_members(service).await else {
         return false;
     };
-    let mut others = answers
-        .iter()
-        .filter_map(|(id, answer)| Some((id, answer.as_ref()?.wishes.as_ref()?.auto_compaction)));
+    let mut others = answers.iter().filter_map(|(id, answer)| {
+        let features = answer.as_ref().filter(|it| it.wishes.is_some())?;
+        Some((id, features.retention().or(by_default)?))
+    });
     let Some((id, other)) = others.find(|(_, other)| !retention.covers(*other)) else {
         return true;
     };
@@ -183,6 +232,28 @@ enum Policy {
 }
 
 impl Policy {
+    fn of(retention: AutoCompaction) -> Option<Self> {
+        match retention {
+            AutoCompaction::Off => None,
+            AutoCompaction::Periodic(period) => Some(Self::Period {
+                period,
+                seen: VecDeque::new(),
+            }),
+            AutoCompaction::Revisions(kept) => Some(Self::Count {
+                kept,
+                last: Instant::now(),
+            }),
+        }
+    }
+
+    /// Returns the time between two calls of [`Policy::revision`].
+    fn interval(&self) -> Duration {
+        match self {
+            Self::Period { period, .. } => AUTO_COMPACTION_INTERVAL_MAX.min(*period / 10),
+            Self::Count { .. } => REVISION_COUNT_POLL_INTERVAL,
+        }
+    }
+
     /// Returns the revision to compact at, if a compaction is due. `newest_at` returns the newest
     /// revision that is at least a given age by the wall clock.
     fn revision(

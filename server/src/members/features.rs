@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use varve_raft::Membership;
-use varve_types::ClusterVersion;
+use varve_types::{ClusterVersion, Rule};
 
 use crate::config::{AutoCompaction, Config};
 
@@ -66,6 +66,12 @@ impl Wishes {
         }
     }
 
+    /// Returns the history that the flags demand, unless they leave that to the quota.
+    pub(crate) fn retention(&self) -> Option<AutoCompaction> {
+        let names_none = self.auto_compaction == AutoCompaction::Off && self.early_compaction;
+        (!names_none).then_some(self.auto_compaction)
+    }
+
     /// Returns the features report of a member with these settings.
     pub(crate) fn answer(&self) -> String {
         let features = Features {
@@ -87,6 +93,15 @@ impl Features {
             follows: 1 + u8::from(body.lines().any(|line| line == SECOND_VERSION)),
             wishes: None,
         })
+    }
+
+    /// Returns the history that the member demands, if any. A member of 0.5.0 always names a retention.
+    pub(crate) fn retention(&self) -> Option<AutoCompaction> {
+        let wishes = self.wishes.as_ref()?;
+        if self.follows().has(Rule::LongHistory) {
+            return wishes.retention();
+        }
+        Some(wishes.auto_compaction)
     }
 
     /// Returns the highest cluster version that the member supports.

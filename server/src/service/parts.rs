@@ -60,6 +60,8 @@ pub struct Lifecycle {
     pub(crate) ready: SetOnce<()>,
     /// Set once a quorum has worked without telling its features, as behind a proxy that passes only Raft.
     pub(crate) cannot_agree: SetOnce<()>,
+    /// Whether this member had neither keys nor users when it started.
+    pub(crate) began_empty: bool,
     /// Turns true when this member is about to stop serving, so that connections send their clients to other
     /// members.
     pub(crate) leaving: watch::Sender<bool>,
@@ -104,6 +106,7 @@ pub struct ClusterLinks {
 impl Lifecycle {
     /// Returns the state of a member that has just started.
     pub(crate) fn new(
+        began_empty: bool,
         healed_from: Option<u64>,
         damaged_sets: usize,
         former_fields: FormerFields,
@@ -111,6 +114,7 @@ impl Lifecycle {
         Self {
             ready: SetOnce::new(),
             cannot_agree: SetOnce::new(),
+            began_empty,
             leaving: watch::Sender::new(false),
             draining: AtomicBool::new(false),
             dismissals: Dismissals::default(),

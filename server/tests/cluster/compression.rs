@@ -10,7 +10,8 @@ use varve_types::{
 };
 
 use super::restore::{lose, restore};
-use super::versions::{ABSENT, SECOND_RELEASE, stand_in};
+use super::versions::SECOND_RELEASE;
+use crate::common::upgrade::{ABSENT, stand_in};
 use crate::common::{Cluster, Member, run_varvectl, wait_for_version};
 
 const VALUES: usize = 200;

@@ -75,7 +75,7 @@ async fn a_stopping_member_answers_v2_requests_or_closes_the_connection_but_send
     let mut cluster = Cluster::start(3, &[]);
     let member = &mut cluster.members[0];
     let port = member.client_port;
-    put(&member.client(), "/key", "1").await.unwrap();
+    put(&member.client(), "_varve/v2/key", "1").await.unwrap();
     let wait = Answer::to(port, "GET", "/v2/keys/quiet?wait=true", "");
     member.send_signal("TERM");
     while let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) {

@@ -135,6 +135,7 @@ async fn a_leader_with_a_lower_quota_and_retention_than_its_peers_does_not_compa
     let little = [
         "--quota-backend-bytes=1000000",
         "--auto-compaction-retention=100ms",
+        "--early-compaction",
     ];
     cluster.members[0].extra = little.map(str::to_owned).to_vec();
     (0..3).for_each(|index| cluster.spawn(index));
@@ -175,4 +176,30 @@ async fn a_leader_with_a_lower_quota_and_retention_than_its_peers_does_not_compa
     wait_until("history has given way", || {
         cluster.members[1].metric("varve_quota_used_bytes") < 1e6
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_retention_on_one_member_makes_room_whoever_leads() {
+    for named in 0..2 {
+        let mut cluster = Cluster::prepare(2, &["--quota-backend-bytes=4000000"]);
+        cluster.members[named].extra = vec!["--auto-compaction-retention=1s".to_owned()];
+        (0..2).for_each(|index| cluster.spawn(index));
+        cluster.wait_healthy();
+        let client = cluster.client();
+        let first = client.status(&cluster.members[0].endpoint()).await.unwrap();
+        let leader = &cluster.members[cluster.leader().await];
+        let asked = leader.client();
+        let endpoint = leader.endpoint();
+        asked
+            .move_leader(&endpoint, first.header.member_id)
+            .await
+            .unwrap();
+        for _ in 0..35 {
+            put(&client, "k", &"v".repeat(100_000)).await.unwrap();
+        }
+        wait_until("the retention has made room", || {
+            cluster.members[0].metric("varve_quota_used_bytes") < 3e6
+        });
+    }
 }

@@ -1,12 +1,8 @@
 //! The keys and the guests of `/v2`, in new, upgraded and restored clusters.
 
-use std::sync::{Arc, Mutex};
-
-use super::versions::{ABSENT, SEVENTH_VERSION, stand_in};
 use crate::common::http::{send, send_as};
-use crate::common::{
-    Cluster, Member, get, put, run_to_end, run_varvectl, wait_for_version, wait_until,
-};
+use crate::common::upgrade::start_before_upgrade;
+use crate::common::{Cluster, Member, get, put, run_to_end, run_varvectl, wait_until};
 
 const SHARED: &str = "--experimental-enable-v2v3=/";
 
@@ -20,22 +16,6 @@ fn ctl(member: &Member, line: &str) {
     let words = Vec::from_iter([&*endpoint].into_iter().chain(line.split(' ')));
     let (_, errors, code) = run_varvectl(&words);
     assert_eq!(code, Some(0), "{line}: {errors}");
-}
-
-/// Starts two of three members at cluster version 7. The returned function lets the version rise.
-fn start_before_upgrade() -> (Cluster, impl Fn(&Cluster)) {
-    let mut cluster = Cluster::prepare(3, &["--bcrypt-cost=4"]);
-    let third = Arc::new(Mutex::new(SEVENTH_VERSION));
-    stand_in(cluster.members[2].peer_port, Arc::clone(&third));
-    cluster.spawn(0);
-    cluster.spawn(1);
-    cluster.wait_healthy();
-    wait_for_version(&cluster.members[..2], 7);
-    let upgrade = move |cluster: &Cluster| {
-        *third.lock().unwrap() = ABSENT;
-        wait_for_version(&cluster.members[..2], 8);
-    };
-    (cluster, upgrade)
 }
 
 /// Returns a cluster of one that is restored from a snapshot of `source`.
@@ -165,4 +145,63 @@ fn an_upgrade_keeps_the_guests_of_v2() {
     assert_eq!(status(&cluster.members[0], "PUT", "/dir/key"), 201);
     upgrade(&cluster);
     assert_eq!(status(&cluster.members[0], "GET", "/dir/key"), 200);
+}
+
+#[test]
+fn an_upgrade_keeps_the_rights_of_v2_before_it_has_written_a_key() {
+    let (cluster, upgrade) = start_before_upgrade();
+    let member = &cluster.members[0];
+    enable_through_v2(member);
+    upgrade(&cluster);
+    assert_eq!(status(member, "PUT", "/dir/key"), 201);
+}
+
+#[test]
+fn an_upgrade_keeps_a_file_of_v2_whose_writer_could_not_mark_its_directory() {
+    let (cluster, upgrade) = start_before_upgrade();
+    let member = &cluster.members[0];
+    ctl(member, "role add app");
+    ctl(member, "role grant-permission app write /app/config");
+    ctl(member, "put /app/config unmarked");
+    upgrade(&cluster);
+    assert_eq!(status(member, "GET", "/app/config"), 200);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_flag_that_had_no_effect_before_the_upgrade_hides_no_keys_after_it() {
+    let (cluster, _) = start_before_upgrade();
+    assert_eq!(status(&cluster.members[0], "PUT", "/dir/key"), 201);
+    let mut copy = restored(&cluster);
+    for (flag, expected) in [("/v2", 200), ("_varve/v2", 404)] {
+        copy.members[0].kill();
+        copy.members[0].extra = vec![format!("--experimental-enable-v2v3={flag}")];
+        copy.spawn(0);
+        copy.wait_healthy();
+        let member = &copy.members[0];
+        wait_until("the flag is refused or adopted", || {
+            let log = member.log();
+            expected == 200 && log.contains("would hide them") || log.contains("\"_varve/v2/\"")
+        });
+        assert_eq!(status(member, "GET", "/dir/key"), expected);
+    }
+}
+
+#[test]
+fn a_snapshot_in_the_format_of_etcd_keeps_whether_guests_are_admitted() {
+    let cluster = Cluster::start(1, &["--bcrypt-cost=4"]);
+    let member = &cluster.members[0];
+    let anonymous_put_in_copy = |name: &str| {
+        let endpoint = format!("--endpoints={}", member.endpoint());
+        let export = ["export", &endpoint, "--user=root:pw", "--to", name];
+        let (code, said) = run_to_end(&export, cluster.path());
+        assert_eq!(code, Some(0), "{said}");
+        let copy = cluster.restore_another(&cluster.path().join(name).display().to_string());
+        status(&copy.members[0], "PUT", "/key")
+    };
+    enable_through_v2(member);
+    assert_eq!(anonymous_put_in_copy("open"), 201);
+    ctl(member, "--user=root:pw auth disable");
+    ctl(member, "auth enable");
+    assert_eq!(anonymous_put_in_copy("closed"), 401);
 }

@@ -11,29 +11,13 @@ use varve_protocol::peer::{Channel, PeerHello, encode_hello};
 use varve_types::{ApiError, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 use crate::common::http::{Answer, begin_as, send};
+use crate::common::upgrade::{ABSENT, stand_in};
 use crate::common::{
     Cluster, Member, free_port, has_version, run_varvectl, varvectl, wait_for_version,
 };
 
 const FIRST_RELEASE: &str = "HTTP/1.0 404 Not Found\r\n\r\n404 page not found\n";
 pub(super) const SECOND_RELEASE: &str = "HTTP/1.0 200 OK\r\n\r\nearly-compaction";
-pub(super) const SEVENTH_VERSION: &str = "HTTP/1.0 200 OK\r\n\r\n{\"follows\":7}";
-/// The mock's answer for a member that has never run.
-pub(super) const ABSENT: &str = "";
-
-/// Listens on a peer port, and replies to each features request with the current `answer`.
-pub(super) fn stand_in(port: u16, answer: Arc<Mutex<&'static str>>) {
-    std::thread::spawn(move || {
-        let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
-        for mut stream in listener.incoming().flatten() {
-            let mut request = [0; 4096];
-            let _ = stream.read(&mut request);
-            if request.starts_with(b"GET /features") {
-                let _ = stream.write_all(answer.lock().unwrap().as_bytes());
-            }
-        }
-    });
-}
 
 /// Returns whether the first member accepts an earlier release's hello from the third member.
 async fn welcomes_the_third(cluster: &Cluster) -> bool {

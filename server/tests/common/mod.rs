@@ -9,6 +9,7 @@ pub mod http;
 pub mod load;
 #[path = "../../../bench/harness/src/node.rs"]
 mod node;
+pub mod upgrade;
 mod varvectl;
 
 use std::fmt::Debug;

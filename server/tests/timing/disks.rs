@@ -429,6 +429,23 @@ fn watches_fail_over_from_a_leader_whose_store_file_cannot_grow() {
 
 #[test]
 #[ignore = "slow"]
+fn recent_history_gives_way_if_the_disk_of_a_follower_is_short_of_room() {
+    let nodes = Nodes::start();
+    let leader = nodes.leader();
+    let client = nodes.client(&[leader]);
+    let value = "v".repeat(1 << 20);
+    for _ in 0..80 {
+        nodes.clients.block_on(put(&client, "k", &value)).unwrap();
+    }
+    let view = || nodes.nodes[leader].running.handle().view();
+    assert_eq!(view().compacted(), -1);
+    nodes.nodes[(leader + 1) % 3].gate.report_little_room();
+    wait_until("history has given way", || view().compacted() > 0);
+    assert!((55 << 20..64 << 20).contains(&view().bytes_in_use()));
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_cluster_on_full_disks_refuses_puts_but_deletes_and_compacts() {
     let nodes = Nodes::start();
     let client = nodes.client(&[nodes.leader()]);

@@ -13,6 +13,7 @@ use varve_engine::disk::{Disk, DiskError, File, Map, OpenMode, Result};
 struct State {
     is_shut: bool,
     is_store_full: bool,
+    has_little_room: bool,
     /// Delay of the next write only.
     spike: Duration,
     /// Delay of each write.
@@ -56,6 +57,11 @@ impl Gate {
     /// grow.
     pub fn set_store_full(&self, is_full: bool) {
         self.state.lock().unwrap().is_store_full = is_full;
+    }
+
+    /// Makes the disk report only 10 MiB as free.
+    pub fn report_little_room(&self) {
+        self.state.lock().unwrap().has_little_room = true;
     }
 
     fn pass(&self) {
@@ -160,6 +166,12 @@ impl File for GatedFile {
             return Err(DiskError::io("allocate", self.path(), offset, full));
         }
         self.inner.allocate(offset, length)
+    }
+    fn free_bytes(&self) -> u64 {
+        if self.gate.state.lock().unwrap().has_little_room {
+            return 10 << 20;
+        }
+        u64::MAX
     }
     fn truncate(&self, length: u64) -> Result<()> {
         self.inner.truncate(length)

@@ -183,7 +183,8 @@ impl BatchWriter<'_> {
         self.has_room(buffer.bytes())
     }
 
-    fn has_room(&mut self, bytes: usize) -> Result<bool> {
+    /// Returns whether entries of `bytes` bytes fit, and leave space for other commands.
+    pub(super) fn has_room(&mut self, bytes: usize) -> Result<bool> {
         match self.reserve(bytes) {
             Err(error) if error.is_no_space() => Ok(false),
             reserved => Ok(reserved.map(|()| true)?),
@@ -263,7 +264,7 @@ impl BatchWriter<'_> {
     }
 
     /// Deletes the keys from `from` up to `end` by storing deletion pieces (range tombstones).
-    fn defer(&mut self, from: &[u8], end: Option<&[u8]>, action: Action) -> Result<()> {
+    pub(super) fn defer(&mut self, from: &[u8], end: Option<&[u8]>, action: Action) -> Result<()> {
         let mut from = from.to_vec();
         let limits = self.limits;
         self.batch.stored_mut().use_reserve();

@@ -18,6 +18,11 @@ use crate::mvcc::{LATEST, LEASED, LEASES};
 /// command also stops within a lease. All members must agree, so this is not a setting.
 const MAX_KEYS_PER_COMMAND: usize = 10_000;
 
+/// The number of keys that the end of a lease deletes one by one after it has found [`ROOM_BYTES`] free.
+const KEYS_PER_ROOM_CHECK: usize = 64;
+/// The bytes of pages that the deletion of [`KEYS_PER_ROOM_CHECK`] scattered keys may write.
+const ROOM_BYTES: usize = 1 << 20;
+
 impl BatchWriter<'_> {
     /// Moves `key` from one lease to another, where 0 means no lease. Revokes the former lease if
     /// it was created for this key.
@@ -123,7 +128,7 @@ impl BatchWriter<'_> {
             })?;
             let next = keys.drain(count.min(keys.len())..).next();
             *most = most.saturating_sub(keys.len());
-            self.expire_keys(&keys)?;
+            self.expire_keys(&keys, keys.len() > KEYS_PER_ROOM_CHECK || !from.is_empty())?;
             match next {
                 Some(next) if deletes_all => from = next,
                 next => break next.is_some(),
@@ -133,24 +138,51 @@ impl BatchWriter<'_> {
         Ok(more)
     }
 
-    /// Deletes `keys`, which are live and in order. Many adjacent keys are deleted as a range, which
-    /// leaves most of the work to the background, and fits on a full disk.
-    fn expire_keys(&mut self, keys: &[Vec<u8>]) -> Result<()> {
-        let budget = &mut ReplyBudget::new(&self.state, false, 0);
-        if let [first, .., last] = keys
-            && keys.len() == MAX_KEYS_PER_COMMAND
-        {
-            let end = successor(last);
-            let span = KeyRange::Between(first, &end);
-            if range_sums(&*self.batch, LATEST, span)?.entries == keys.len() as u64 {
-                self.delete_range(span, Action::Expire, false, budget)?;
-                return Ok(());
-            }
+    /// Deletes `keys`, which are live and in order. Many keys become range tombstones if they are adjacent
+    /// or the disk is full. That leaves most of the work to the background, and takes little space.
+    fn expire_keys(&mut self, keys: &[Vec<u8>], are_many: bool) -> Result<()> {
+        if keys.len() == MAX_KEYS_PER_COMMAND && self.are_adjacent(keys)? {
+            return self.defer_runs(keys);
         }
-        for key in keys {
+        let budget = &mut ReplyBudget::new(&self.state, false, 0);
+        for (number, key) in keys.iter().enumerate() {
+            if are_many && number % KEYS_PER_ROOM_CHECK == 0 && !self.has_room(ROOM_BYTES)? {
+                return self.defer_runs(&keys[number..]);
+            }
             self.delete_range(KeyRange::One(key), Action::Expire, false, budget)?;
         }
         Ok(())
+    }
+
+    /// Deletes each run of adjacent `keys` by range tombstones.
+    fn defer_runs(&mut self, mut keys: &[Vec<u8>]) -> Result<()> {
+        while !keys.is_empty() {
+            // Doubles the step while the run goes on, and then halves it.
+            let (mut length, mut step) = (1, 1);
+            while step > 0 {
+                match keys.get(length - 1..length + step) {
+                    Some(further) if self.are_adjacent(further)? => {
+                        length += step;
+                        step *= 2;
+                    }
+                    _ => step /= 2,
+                }
+            }
+            let (run, rest) = keys.split_at(length);
+            self.defer(&run[0], Some(&successor(&run[length - 1])), Action::Expire)?;
+            keys = rest;
+        }
+        Ok(())
+    }
+
+    /// Returns whether no other key lies between `keys`, which are live and in order.
+    fn are_adjacent(&self, keys: &[Vec<u8>]) -> Result<bool> {
+        let [first, .., last] = keys else {
+            return Ok(true);
+        };
+        let end = successor(last);
+        let sums = range_sums(&*self.batch, LATEST, KeyRange::Between(first, &end))?;
+        Ok(sums.entries == keys.len() as u64)
     }
 
     /// Deletes the key that a lease belongs to, which revokes the lease. A directory is deleted

@@ -172,9 +172,10 @@ fn quota_compaction_keeps_the_values_that_the_last_write_replaced_if_they_fit() 
 /// The writer is never idle, and the quota compacts thousands of short values to make room for each
 /// long one.
 #[test]
-fn physical_compaction_lags_by_less_than_a_quarter_of_the_quota_when_long_values_follow_short_ones()
-{
+fn physical_compaction_lags_by_one_step_at_most_when_long_values_follow_short_ones() {
     const QUOTA: u64 = 4_000_000;
+    // The writes that make a step due, the last value, and the extra part that the quota compacts.
+    const LAG: u64 = (1 << 20) + 100_000 + QUOTA / 16;
     let mut bench = Bench::new();
     let applied = bench.next();
     let mut txn = bench.store.begin(BatchOptions::default()).unwrap();
@@ -193,7 +194,7 @@ fn physical_compaction_lags_by_less_than_a_quarter_of_the_quota_when_long_values
         }
         let view = bench.view();
         let stored = oldest_change(view.read()).unwrap().unwrap().main;
-        let most = view.bytes_in_use() + QUOTA / 4;
+        let most = view.bytes_in_use() + LAG;
         assert_eq!(view.oldest_within(stored, most).unwrap(), stored);
     }
     assert!(bench.store.removed_changes() > 40_060);

@@ -8,6 +8,7 @@ use varve_types::ApiError;
 
 use crate::client::{Grpc, everything, node};
 use crate::common::Cluster;
+use crate::common::upgrade::start_before_upgrade;
 use crate::watch::create;
 
 pub(crate) async fn enable_auth(grpc: &Grpc) {
@@ -115,6 +116,22 @@ async fn a_user_can_renew_a_lease_only_with_write_permission_for_the_leases_keys
     client.lease_keep_alive(1).await.unwrap();
     let refusal = client.lease_keep_alive(2).await.unwrap_err();
     assert_eq!(refusal.api(), Some(ApiError::PermissionDenied));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_opens_further_watches_after_an_upgrade_has_replaced_the_key_for_tokens() {
+    let (cluster, upgrade) = start_before_upgrade();
+    let grpc = Grpc::to(&cluster.members[0]).await;
+    enable_auth(&grpc).await;
+    let root = grpc.with("token", &token(&grpc, "root").await);
+    let mut stream = root.open("Watch/Watch");
+    stream.send(create("a", |_| ()));
+    assert!(!stream.next::<WatchResponse>().await.unwrap().canceled);
+
+    upgrade(&cluster);
+    assert_eq!(root.put("a", "1").await.unwrap_err().0, 16);
+    stream.send(create("b", |_| ()));
+    assert!(!stream.next::<WatchResponse>().await.unwrap().canceled);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -53,6 +53,8 @@ pub(crate) mod bucket {
     pub(crate) const STORAGE_VERSION: &[u8] = b"storageVersion";
     /// Varve's own entry, which etcd ignores: the key prefix of `/v2` with a final slash.
     pub(crate) const V2_PREFIX: &[u8] = b"varveV2Prefix";
+    /// Varve's own entry, if authentication is enabled: 1 if `/v2` admits guests, or else 0.
+    pub(crate) const V2_GUESTS: &[u8] = b"varveV2Guests";
     pub(crate) const CONF_STATE: &[u8] = b"confState";
     pub(crate) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
     pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use indicatif::ProgressBar;
 use prost::Message;
 use serde::Serialize;
+use varve_engine::backend::Applied;
 use varve_engine::mvcc::View;
 use varve_etcd_api::{AlarmMember, Permission, UserAddOptions};
 use varve_raft::{Auth, stored_auth, stored_members, v2_prefix};
@@ -57,6 +58,11 @@ pub struct Exported {
 impl Export {
     /// Writes the snapshot. The file is renamed into place once it is complete and synced.
     pub fn run(&self) -> Result<Exported, MigrateError> {
+        Ok(self.run_to_last_entry()?.0)
+    }
+
+    /// Runs the export, and also returns the last log entry that it includes.
+    pub(crate) fn run_to_last_entry(&self) -> Result<(Exported, Applied), MigrateError> {
         let target = Target::of(&self.to).map_err(io_failed("write", &self.to))?;
         let temporary = std::env::temp_dir();
         let parent = match &target {
@@ -99,12 +105,13 @@ impl Export {
                     .map_err(io_failed("write", &self.to))?;
             }
         }
-        Ok(Exported {
+        let exported = Exported {
             revision: view.revision(),
             changes,
             bytes,
             left_out: opened.left_out,
-        })
+        };
+        Ok((exported, view.applied()))
     }
 }
 
@@ -221,7 +228,7 @@ fn small_buckets(view: &View) -> Result<Vec<(&'static [u8], Entries)>, MigrateEr
         (id.to_be_bytes().to_vec(), value.encode_to_vec())
     });
     Ok(vec![
-        (bucket::META, meta(view, json(&voters)?)?),
+        (bucket::META, meta(view, &auth, json(&voters)?)?),
         (bucket::LEASE, leases.collect()),
         (bucket::ALARM, alarms),
         (bucket::AUTH, auth_flags(&auth)),
@@ -241,7 +248,7 @@ fn json(value: &impl Serialize) -> Result<Vec<u8>, MigrateError> {
 /// etcd 3.4, which it refuses to upgrade. Up to 3.6.4, etcd also needs the voters, but only checks
 /// that they exist. etcd's restore overwrites the applied index and term. The real index is written
 /// because it lets [`Import::restore`](crate::Import::restore) distinguish backups with equal keys.
-fn meta(view: &View, voters: Vec<u8>) -> Result<Entries, MigrateError> {
+fn meta(view: &View, auth: &Auth, voters: Vec<u8>) -> Result<Entries, MigrateError> {
     let compacted = view.compacted();
     let number = |name: &[u8], value: u64| (name.to_vec(), value.to_be_bytes().to_vec());
     let mut meta = vec![
@@ -261,6 +268,10 @@ fn meta(view: &View, voters: Vec<u8>) -> Result<Entries, MigrateError> {
     }
     if let Some(prefix) = v2_prefix::stored(view)? {
         meta.push((bucket::V2_PREFIX.to_vec(), [&prefix[..], b"/"].concat()));
+    }
+    if auth.is_enabled() {
+        let has_guests = u8::from(auth.allows_guests());
+        meta.push((bucket::V2_GUESTS.to_vec(), vec![has_guests]));
     }
     Ok(meta)
 }

@@ -131,7 +131,7 @@ impl Import {
         let is_single = varve_client::url_list::split(initial_cluster).len() == 1;
         let auth = EtcdAuth::read(&database)?;
         let checked = auth.enabled_at();
-        let auth = auth.convert(is_single, &mut notes)?;
+        let mut auth = auth.convert(is_single, &mut notes)?;
         let users = auth.users().count();
         let mut keys = 0;
         let mut leases = 0;
@@ -139,6 +139,7 @@ impl Import {
             varve_raft::restore_with(config, |backend| {
                 let log = tail.as_ref().map(|tail| (tail, checked));
                 let mut loader = load(backend, &database, log, nodes.as_ref())?;
+                loader.v2_settings(&mut auth, tail.is_some())?;
                 let alarms = match purpose {
                     Purpose::Import => loader.lasting_alarms(),
                     Purpose::Restore => Vec::new(),
@@ -245,7 +246,6 @@ fn load<'d>(
 ) -> Result<Loader<'d>, MigrateError> {
     let mut loader = Loader::new(backend, database)?;
     loader.keys()?;
-    loader.v2_prefix()?;
     leases::grant(
         &mut loader.store,
         &leases::read(database)?,

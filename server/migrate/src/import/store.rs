@@ -6,7 +6,7 @@ use prost::Message;
 use varve_engine::backend::{Applied, Backend};
 use varve_engine::mvcc::{BatchOptions, Reply, Store, WriteTxn};
 use varve_etcd_api::{AlarmRequest, Enum, KeyValue};
-use varve_raft::{Membership, v2_prefix};
+use varve_raft::{Auth, Membership, v2_prefix};
 use varve_types::{
     Action, Alarm, AlarmAction, AlarmKind, ApiError, Command, CompactionRequest,
     DeleteRangeRequest, EventKind, EventRef, KeyValueRef, RequestOp, TxnRequest,
@@ -104,14 +104,19 @@ impl<'d> Loader<'d> {
         Ok(())
     }
 
-    /// Lets `/v2` keep its keys, if Varve has written the database. Only etcd itself stores a cluster
-    /// version there, and Varve stores no prefix below its own cluster version 8.
-    pub(super) fn v2_prefix(&mut self) -> Result<()> {
-        let named = self.database.value(bucket::META, bucket::V2_PREFIX)?;
+    /// Lets `/v2` keep the keys and the guests that it had in Varve. An export of 0.5.0 names neither.
+    pub(super) fn v2_settings(&mut self, auth: &mut Auth, has_log: bool) -> Result<()> {
+        // etcd stores its cluster version soon after its first start. Varve never does.
         let version = (self.database).value(bucket::CLUSTER, bucket::CLUSTER_VERSION)?;
+        let is_export = version.is_none() && !has_log;
+        let guests = self.database.value(bucket::META, bucket::V2_GUESTS)?;
+        if is_export && guests.map_or(auth.allows_guests(), |guests| guests == [1]) {
+            auth.open_to_guests(true);
+        }
+        let named = self.database.value(bucket::META, bucket::V2_PREFIX)?;
         let prefix = match &named {
             Some(named) => named.strip_suffix(b"/").unwrap_or(named),
-            None if version.is_none() && v2_prefix::has_shared_keys(&self.store.view()) => b"",
+            None if is_export && v2_prefix::may_be_used(&self.store.view(), auth) => b"",
             None => return Ok(()),
         };
         let mut txn = self.store.begin(BatchOptions::default())?;

@@ -4,9 +4,14 @@ const GROUPS = {
   put: 'write', delete_range: 'write', txn: 'write', range: 'read', serializable_range: 'read',
 };
 
+// The part of the quota above which the page warns.
+const NEARLY_FULL = 0.8;
+
 // The newest answer about the load, and the measurements of the last minutes.
 let load = null;
 const samples = [];
+// The size in etcd's status, which leaves out most of the history that gives way to writes.
+let reportedSize = Infinity;
 
 const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
 
@@ -60,6 +65,7 @@ async function loadMembers() {
   while (samples[0]?.time < Date.now() - CHART_MS) samples.shift();
   newest.members.sort((a, b) => (a.name ?? '').localeCompare(b.name ?? '', 'en', { numeric: true }));
   load = newest;
+  if (usedQuota() > NEARLY_FULL) reportedSize = Number((await call('maintenance/status', {}, LOAD_PATIENCE_MS)).dbSizeInUse);
   document.body.classList.remove('stale');
   showSummary();
   showProblems();
@@ -156,6 +162,12 @@ function usedQuota() {
   return quota ? used / quota : 0;
 }
 
+// Returns whether writes will soon stop at the quota.
+function isNearlyFull() {
+  const quota = load.members.find((member) => member.quota)?.quota;
+  return Math.min(usedQuota(), reportedSize / quota) > NEARLY_FULL;
+}
+
 function compaction() {
   const revision = load.header.revision;
   return {
@@ -175,7 +187,7 @@ function showQuota() {
   show('quota',
     h('span', null, `${size(member.quota_used)} in use`, used > 0 && ` of ${size(member.quota)}, with history`),
     used > 0 && h('span.meter', { role: 'img', 'aria-label': `${Math.round(used * 100)} %` },
-      h(`span${used > 0.8 ? '.bad' : ''}`, { style: { width: `${Math.min(used, 1) * 100}%` } })),
+      h(`span${isNearlyFull() ? '.bad' : ''}`, { style: { width: `${Math.min(used, 1) * 100}%` } })),
     left < 30 * 86400 && h('span.soft', null, `full in ${span(left)} at the rate of the last 5 min`),
     h('span.space'), changeButton('Compact the history…', compaction));
 }
@@ -190,7 +202,7 @@ function problems() {
     for (const error of member.errors ?? []) errors.set(error, [...errors.get(error) ?? [], name]);
   }
   for (const [error, members] of errors) found.unshift(remedy(error, members));
-  if (usedQuota() > 0.8 && !found.some(({ heading }) => heading === NO_SPACE)) {
+  if (isNearlyFull() && !found.some(({ heading }) => heading === NO_SPACE)) {
     found.push({
       heading: `${Math.round(usedQuota() * 100)} % of the space is used`,
       text: 'Compact the history, delete keys that you do not need, or restart the members with a higher `--quota-backend-bytes`.',

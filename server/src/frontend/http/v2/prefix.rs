@@ -32,17 +32,23 @@ impl Prefix {
             let members = service.node.members();
             let view = service.node.view();
             let stored = v2_prefix::stored(&view).map_err(|it| service.wire_error(&it, &view))?;
-            if let Some(prefix) = stored {
-                return Ok(Self(prefix));
-            }
-            // A new cluster sets its first quota after its version.
-            if members.quota().is_some() && !members.cluster_version().has(Rule::V2Prefix) {
-                return Ok(Self(Vec::new()));
-            }
-            // Without an agreement, the member uses the prefix that a later one would set.
-            if members.quota().is_none() && service.lifecycle.cannot_agree.initialized() {
-                let named = service.cluster.wishes.v2_prefix.as_deref();
-                return Ok(Self(named.unwrap_or(v2_prefix::DEFAULT).into()));
+            let named = service.cluster.wishes.v2_prefix.as_deref();
+            // A new or restored cluster sets its first quota after its version and its prefix.
+            let has_agreed = members.quota().is_some();
+            let cannot_agree = service.lifecycle.cannot_agree.initialized();
+            let stays = |prefix: &[u8]| named.is_none_or(|named| named.as_bytes() == prefix);
+            match stored {
+                Some(prefix) if has_agreed || cannot_agree || stays(&prefix) => {
+                    return Ok(Self(prefix));
+                }
+                None if has_agreed && !members.cluster_version().has(Rule::V2Prefix) => {
+                    return Ok(Self(Vec::new()));
+                }
+                // Without an agreement, the member uses the prefix that a later one would set.
+                None if !has_agreed && cannot_agree => {
+                    return Ok(Self(named.unwrap_or(v2_prefix::DEFAULT).into()));
+                }
+                _ => {}
             }
             if began.elapsed() > service.cluster.request_timeout {
                 return Err(ApiError::Timeout.into());
