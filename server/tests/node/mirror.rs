@@ -6,9 +6,9 @@ use std::process::{Child, Stdio};
 use varve_client::{
     Client, CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest,
 };
-use varve_types::RequestOp;
+use varve_types::{ClusterVersion, RequestOp};
 
-use crate::common::{Cluster, PATIENCE, all, run_varvectl, varvectl, wait_until};
+use crate::common::{Cluster, PATIENCE, all, run_varvectl, varvectl, wait_for_version, wait_until};
 
 /// A running mirror. It is killed when it is dropped.
 struct Mirror(Child);
@@ -65,6 +65,13 @@ async fn marker(destination: &Client) -> (String, String) {
     all(destination, "/_varve/mirror/").await.remove(0)
 }
 
+/// Removes the id of the source's data from the marker, as if the source had none.
+async fn forget_data_id(destination: &Client) {
+    let (key, position) = marker(destination).await;
+    let (rest, _) = position.split_once(" id=").unwrap();
+    put(destination, &key, rest).await;
+}
+
 /// Restarts a node without its data. The same flags give it the same cluster id.
 fn empty(cluster: &mut Cluster) {
     cluster.members[0].kill();
@@ -77,6 +84,7 @@ fn empty(cluster: &mut Cluster) {
 async fn mirrored() -> (Cluster, Cluster, Mirror) {
     let source = Cluster::start(1, &[]);
     let destination = source.start_another(1, &[]);
+    wait_for_version(&source.members, ClusterVersion::NEWEST.0);
     put(&source.client(), "a", "old").await;
     let mirror = Mirror::start(&source, &destination, &[]);
     wait_for(&destination.client(), &["a=old"]).await;
@@ -215,7 +223,7 @@ async fn a_mirror_refuses_an_emptied_source_at_any_revision_until_its_marker_is_
     for key in ["a", "b", "c", "c"] {
         put(&from, key, "new").await;
     }
-    start().await_refusal("other keys or values");
+    start().await_refusal("its data has another id");
     compact(&from).await;
     start().await_refusal(OTHER_SOURCE);
     assert_eq!(contents(&to).await, ["a=old", "b=old"]);
@@ -294,4 +302,127 @@ async fn a_mirror_from_a_revision_copies_no_older_key() {
     }
     let _mirror = Mirror::start(&source, &destination, &["--rev=3"]);
     wait_for(&destination.client(), &["b=1"]).await;
+}
+
+#[tokio::test]
+async fn overwrite_lets_no_emptied_source_empty_the_destination_with_any_kind_of_position() {
+    let (mut source, destination, mirror) = mirrored().await;
+    let to = destination.client();
+    put(&source.client(), "c", "old").await;
+    wait_for(&to, &["a=old", "b=old", "c=old"]).await;
+    drop(mirror);
+    empty(&mut source);
+    // An application writes one of its keys again.
+    for key in ["a", "other", "other", "other", "other"] {
+        put(&source.client(), key, "old").await;
+    }
+    let start = || Mirror::start(&source, &destination, &["--overwrite"]);
+    let (key, position) = marker(&to).await;
+    forget_data_id(&to).await;
+    start().await_refusal("other keys or values");
+    compact(&source.client()).await;
+    for position in [&marker(&to).await.1, &position, "4", "0"] {
+        put(&to, &key, position).await;
+        start().await_refusal(OTHER_SOURCE);
+    }
+    assert_eq!(contents(&to).await, ["a=old", "b=old", "c=old"]);
+}
+
+#[tokio::test]
+async fn a_source_with_the_same_data_id_may_have_replaced_all_keys() {
+    let (source, destination, mirror) = mirrored().await;
+    drop(mirror);
+    let from = source.client();
+    for key in ["a", "b"] {
+        delete(&from, key).await;
+    }
+    put(&from, "c", "new").await;
+    compact(&from).await;
+    let _mirror = Mirror::start(&source, &destination, &["--overwrite"]);
+    wait_for(&destination.client(), &["c=new"]).await;
+}
+
+#[tokio::test]
+async fn a_comparison_repairs_the_keys_that_a_client_of_the_destination_has_changed() {
+    for has_id in [true, false] {
+        let (source, destination, mirror) = mirrored().await;
+        let from = source.client();
+        let to = destination.client();
+        put(&to, "a", "edited").await;
+        delete(&to, "b").await;
+        put(&from, "c", "old").await;
+        wait_for(&to, &["a=edited", "c=old"]).await;
+        drop(mirror);
+        if !has_id {
+            forget_data_id(&to).await;
+        }
+        for value in ["newer", "new"] {
+            put(&from, "c", value).await;
+        }
+        compact(&from).await;
+        let _mirror = Mirror::start(&source, &destination, &[]);
+        wait_for(&to, &["a=old", "b=old", "c=new"]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_position_without_a_digest_resumes_although_clients_have_written_at_the_destination() {
+    let (source, destination, mirror) = mirrored().await;
+    drop(mirror);
+    let to = destination.client();
+    delete(&to, "a").await;
+    for key in ["x", "y"] {
+        put(&to, key, "own").await;
+    }
+    put(&to, &marker(&to).await.0, "3").await;
+    put(&source.client(), "c", "new").await;
+    let _mirror = Mirror::start(&source, &destination, &[]);
+    wait_for(&to, &["b=old", "c=new", "x=own", "y=own"]).await;
+}
+
+#[tokio::test]
+async fn a_mirror_starts_and_resumes_at_exactly_the_compacted_revision() {
+    let source = Cluster::start(1, &[]);
+    let destination = source.start_another(1, &[]);
+    let from = source.client();
+    let to = destination.client();
+    put(&to, "own", "1").await;
+    for key in ["a", "b"] {
+        put(&from, key, "1").await;
+    }
+    compact(&from).await;
+    let start = || Mirror::start(&source, &destination, &["--rev=3"]);
+    let mirror = start();
+    wait_for(&to, &["b=1", "own=1"]).await;
+    drop(mirror);
+    delete(&from, "b").await;
+    compact(&from).await;
+    let mirror = start();
+    wait_for(&to, &["own=1"]).await;
+    drop(mirror);
+    put(&from, "c", "1").await;
+    let _mirror = start();
+    wait_for(&to, &["c=1", "own=1"]).await;
+}
+
+#[tokio::test]
+async fn a_user_that_may_not_read_the_data_id_can_run_a_mirror() {
+    let source = Cluster::start(1, &[]);
+    let destination = source.start_another(1, &[]);
+    put(&source.client(), "a", "1").await;
+    let endpoint = source.members[0].endpoint();
+    for line in [
+        "user add root:pw",
+        "user add ada:pw",
+        "role add reader",
+        "role grant-permission reader read / --from-key",
+        "user grant-role ada reader",
+        "auth enable",
+    ] {
+        let line = format!("--endpoints {endpoint} {line}");
+        let (_, errors, code) = run_varvectl(&Vec::from_iter(line.split(' ')));
+        assert_eq!(code, Some(0), "{errors}");
+    }
+    let _mirror = Mirror::start(&source, &destination, &["--user=ada:pw", "--prefix=a"]);
+    wait_for(&destination.client(), &["a=1"]).await;
 }

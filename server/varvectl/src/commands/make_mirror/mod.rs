@@ -9,9 +9,11 @@
 //! Invariants:
 //! - Each connection to the source begins with a check that it is the source in the marker
 //!   ([`resume`]). Its cluster id does not prove that, because the same flags give the same id.
+//!   `--overwrite` has no part in this check.
 //! - Without `--overwrite`, the mirror deletes a key only for an event of the source.
 
 mod batch;
+mod data_id;
 mod pairs;
 mod position;
 mod resume;
@@ -28,7 +30,8 @@ use varve_migrate::connection::ConnectionFlags;
 use varve_types::{Event, EventKind};
 
 use self::batch::{KeyUpdate, Marker, MirrorBatch};
-use self::position::{Digest, Position};
+use self::pairs::digest_at;
+use self::position::Digest;
 use super::selection::prefix_range;
 use crate::failure::{CtlError, CtlResult, bail_args, failed};
 use crate::flags::{GoFlag, switches};
@@ -127,6 +130,8 @@ pub(super) async fn run(args: &MirrorArgs, settings: &Settings) -> CtlResult {
     let from = args.prefix.as_bytes().to_vec();
     let mut mirror = Mirror {
         source: settings.client()?,
+        source_endpoints: [&settings.endpoints[..], &settings.spare_endpoints].concat(),
+        may_read_data_id: true,
         destination: destination.map_err(CtlError::bad_args)?,
         to: match (args.no_dest_prefix, args.dest_prefix.as_bytes()) {
             (false, []) => from.clone(),
@@ -178,7 +183,8 @@ enum Stop {
     Compacted,
     /// Another mirror has changed the progress marker.
     Overtaken,
-    /// The watch has reached a node that lacks the state that was just checked.
+    /// The watch has reached a node that lacks the state that was just checked, or the source's data
+    /// has got an id.
     Replaced,
     /// Going on could destroy keys of the destination.
     Refused(String),
@@ -197,6 +203,9 @@ impl From<ClientError> for Stop {
 
 struct Mirror {
     source: Client,
+    source_endpoints: Vec<String>,
+    /// False once the source has denied this user the id of its data.
+    may_read_data_id: bool,
     destination: Client,
     /// The prefix of the mirrored keys in the source cluster.
     from: Vec<u8>,
@@ -222,19 +231,13 @@ impl Mirror {
         let source = self.source.range(&any).await?.header;
         let mut marker = self.find_marker(source.cluster_id).await?;
         self.has_started |= marker.position.is_some();
-        let digest = self.resume(&mut marker, source.revision).await?;
+        self.resume(&mut marker, source.revision).await?;
         self.has_started = true;
-        self.follow(&mut marker, digest, source.cluster_id).await
+        self.follow(&mut marker, source.cluster_id).await
     }
 
-    /// Mirrors each change after the marker, until the connection to the source breaks. `digest` is
-    /// that of the marker's position.
-    async fn follow(
-        &mut self,
-        marker: &mut Marker,
-        mut digest: Digest,
-        cluster_id: u64,
-    ) -> Result<Infallible, Stop> {
+    /// Mirrors each change after the marker, until the connection to the source breaks.
+    async fn follow(&mut self, marker: &mut Marker, cluster_id: u64) -> Result<Infallible, Stop> {
         let mut done = marker.position.unwrap_or_default();
         let (key, range_end) = prefix_range(&self.from);
         let watch = self.source.watch(&WatchRequest {
@@ -255,13 +258,17 @@ impl Mirror {
                 news = watch.next() => news,
                 _ = self.counts.tick() => {
                     self.print_written()?;
+                    let awaits_id = done.data_id.is_none() && self.may_read_data_id;
+                    if awaits_id && matches!(self.read_data_id().await, Ok(Some(_))) {
+                        return Err(Stop::Replaced);
+                    }
                     continue;
                 }
             };
             let update = news.ok_or(ClientError::NoEndpoints)??;
             let events = &update.events;
             for revision in events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision) {
-                let changes = self.changes_in(revision, &mut digest)?;
+                let (changes, digest) = self.changes_in(revision, done.digest);
                 // The changes of one revision stay together if they fit into a transaction.
                 if !batch.has_room_for_all(&changes) {
                     self.written += batch.commit(&self.destination, marker, Some(done)).await?;
@@ -269,37 +276,47 @@ impl Mirror {
                 for change in changes {
                     self.add(change, &mut batch, marker).await?;
                 }
-                done = Position::at(revision[0].kv.mod_revision, digest);
+                done = done.advanced(revision[0].kv.mod_revision, digest);
             }
             if events.is_empty() && update.header.revision > done.revision {
-                done = Position::at(update.header.revision, digest);
+                done = done.advanced(update.header.revision, done.digest);
+            }
+            if done.digest.is_none() {
+                done.digest = digest_at(self, done.revision).await?;
             }
             self.written += batch.commit(&self.destination, marker, Some(done)).await?;
         }
     }
 
-    /// Returns the changes that `events` make at the destination, and applies them to `digest`.
-    fn changes_in(&self, events: &[Event], digest: &mut Digest) -> Result<Vec<KeyUpdate>, Stop> {
+    /// Returns the changes that `events` make at the destination, and the source's digest after them.
+    /// The digest is unknown if the source has compacted a value that they replace.
+    fn changes_in(
+        &self,
+        events: &[Event],
+        mut digest: Option<Digest>,
+    ) -> (Vec<KeyUpdate>, Option<Digest>) {
         let mut changes = Vec::new();
         for Event { kind, kv, prev_kv } in events {
             if kv.key.starts_with(MARKERS.as_bytes()) {
                 continue;
             }
             let is_put = *kind == EventKind::Put;
-            match prev_kv {
-                Some(previous) => digest.remove(previous),
-                None if is_put && kv.version == 1 => {}
-                None => return Err(Stop::Compacted),
-            }
-            if is_put {
-                digest.add(kv);
+            let is_new = is_put && kv.version == 1;
+            digest = digest.filter(|_| is_new || prev_kv.is_some());
+            if let Some(digest) = &mut digest {
+                if let Some(previous) = prev_kv {
+                    digest.remove(previous);
+                }
+                if is_put {
+                    digest.add(kv);
+                }
             }
             changes.push(KeyUpdate {
                 key: self.key_at_destination(&kv.key),
                 value: is_put.then(|| kv.value.clone()),
             });
         }
-        Ok(changes)
+        (changes, digest)
     }
 
     fn key_at_destination(&self, key: &[u8]) -> Vec<u8> {

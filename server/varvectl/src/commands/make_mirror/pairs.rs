@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use varve_client::{Client, ClientError, KeyValue, RangeRequest};
 
 use super::position::Digest;
-use super::{MARKERS, Mirror};
+use super::{MARKERS, Mirror, Stop};
 use crate::commands::selection::prefix_range;
 
 /// Target size in bytes of one page of a paged range read.
@@ -62,15 +62,18 @@ impl Pairs {
     }
 }
 
-/// Returns the digest of the source's mirrored keys at `revision`.
-pub(super) async fn digest_at(mirror: &Mirror, revision: i64) -> Result<Digest, ClientError> {
+/// Returns the digest of the source's mirrored keys at `revision`, or `None` if that is compacted.
+pub(super) async fn digest_at(mirror: &Mirror, revision: i64) -> Result<Option<Digest>, Stop> {
     let mut pages = Pages::new(&mirror.source, &mirror.from, revision);
     let mut digest = Digest::default();
     while !pages.next.is_empty() {
-        pages.fill().await?;
+        match pages.fill().await.map_err(Stop::from) {
+            Err(Stop::Compacted) => return Ok(None),
+            filled => filled?,
+        }
         pages.page.drain(..).for_each(|kv| digest.add(&kv));
     }
-    Ok(digest)
+    Ok(Some(digest))
 }
 
 /// Reads all keys under a prefix, in order.

@@ -7,6 +7,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The last word of a position whose destination has a part of the later changes.
 const PARTIAL: &str = "partial";
+/// The start of the word with the id of the source's data.
+const DATA_ID: &str = "id=";
 
 /// The sums of the hashes of a set of keys. The order in which keys are added does not matter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -37,22 +39,27 @@ impl Digest {
     }
 }
 
-/// The value of a mirror's marker: `REVISION [NAMES CONTENTS] [partial]`.
+/// The value of a mirror's marker: `REVISION [NAMES CONTENTS] [id=DATA_ID] [partial]`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Position {
     /// The source's revision up to which changes have been mirrored. It is 0 during the first copy.
     pub(super) revision: i64,
-    /// The digest of the source's mirrored keys at `revision`. Releases up to 0.5.0 stored none.
+    /// The digest of the source's mirrored keys at `revision`, unless the source had compacted that
+    /// state. Releases up to 0.5.0 stored none.
     pub(super) digest: Option<Digest>,
+    /// The id of the source's data, if the mirror has ever learned it.
+    pub(super) data_id: Option<u64>,
     /// Whether the destination may have some of the changes after `revision`.
     pub(super) is_partial: bool,
 }
 
 impl Position {
-    pub(super) fn at(revision: i64, digest: Digest) -> Self {
+    /// Returns the position at which all changes of the same source up to `revision` are mirrored.
+    pub(super) fn advanced(self, revision: i64, digest: Option<Digest>) -> Self {
         Self {
             revision,
-            digest: Some(digest),
+            digest,
+            data_id: self.data_id,
             is_partial: false,
         }
     }
@@ -62,6 +69,10 @@ impl Position {
         let mut words = Vec::from_iter(std::str::from_utf8(text).ok()?.split(' '));
         let is_partial = words.pop_if(|word| *word == PARTIAL).is_some();
         let hex = |word| u64::from_str_radix(word, 16).ok();
+        let data_id = match words.pop_if(|word| word.starts_with(DATA_ID)) {
+            Some(word) => Some(hex(&word[DATA_ID.len()..])?),
+            None => None,
+        };
         let digest = match words[..] {
             [_] => None,
             [_, names, contents] => Some(Digest {
@@ -73,6 +84,7 @@ impl Position {
         Some(Self {
             revision: words[0].parse().ok().filter(|it| *it >= 0)?,
             digest,
+            data_id,
             is_partial,
         })
     }
@@ -83,6 +95,9 @@ impl fmt::Display for Position {
         write!(out, "{}", self.revision)?;
         if let Some(Digest { names, contents }) = self.digest {
             write!(out, " {names:x} {contents:x}")?;
+        }
+        if let Some(id) = self.data_id {
+            write!(out, " {DATA_ID}{id:x}")?;
         }
         if self.is_partial {
             write!(out, " {PARTIAL}")?;
@@ -106,6 +121,7 @@ mod tests {
             let position = Position {
                 revision: (random("revision") >> (1 + seed % 63)).cast_signed(),
                 digest: (seed % 3 > 0).then_some(digest),
+                data_id: (seed % 5 > 0).then_some(random("id")),
                 is_partial: seed % 2 == 0,
             };
             let mut text = position.to_string().into_bytes();

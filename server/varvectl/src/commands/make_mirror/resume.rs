@@ -56,90 +56,120 @@ impl Mirror {
     }
 
     /// Checks the source against the marker, and copies its keys if its history does not reach back
-    /// that far. `newest` is its revision. Returns the source's digest at the marker's final position.
-    pub(super) async fn resume(
-        &mut self,
-        marker: &mut Marker,
-        newest: i64,
-    ) -> Result<Digest, Stop> {
-        let reached = marker.position.map_or(0, |position| position.revision);
-        if reached > newest {
-            let why = format!("its revision has gone back from {reached} to {newest}");
-            return Err(other_source(&marker.key, &why));
-        }
+    /// that far. `newest` is its revision.
+    pub(super) async fn resume(&mut self, marker: &mut Marker, newest: i64) -> Result<(), Stop> {
+        let data_id = self.read_data_id().await?;
+        let first_copy = Position {
+            data_id,
+            is_partial: true,
+            ..Position::default()
+        };
         let skipped = self.first_revision - 1;
-        let found = match marker.position {
-            None if (1..=newest).contains(&skipped) => self.skip_to(marker, skipped).await,
-            Some(position) if reached > 0 => self.recognize(marker, position).await,
-            _ => return self.copy(marker, newest).await,
-        };
-        let Err(Stop::Compacted) = found else {
-            return found;
-        };
-        to_stderr("the source has compacted its history; comparing both sides");
-        self.copy(marker, newest).await
-    }
-
-    /// Writes the first marker, without copying the keys up to `revision`.
-    async fn skip_to(&self, marker: &mut Marker, revision: i64) -> Result<Digest, Stop> {
-        let digest = digest_at(self, revision).await?;
-        let position = Position::at(revision, digest);
-        marker.move_to(&self.destination, position).await?;
-        Ok(digest)
-    }
-
-    /// Fails unless the source had the mirrored keys at the marker's `position`.
-    async fn recognize(&self, marker: &mut Marker, position: Position) -> Result<Digest, Stop> {
-        let reached = position.revision;
-        if let Some(digest) = position.digest {
-            if digest_at(self, reached).await? != digest {
-                let why = format!("it had other keys or values at revision {reached}");
-                return Err(other_source(&marker.key, &why));
+        let start = match marker.position {
+            Some(position) => self.recognize(marker, position, newest, data_id).await?,
+            None if (1..=newest).contains(&skipped) => {
+                first_copy.advanced(skipped, digest_at(self, skipped).await?)
             }
-            return Ok(digest);
+            None => first_copy,
+        };
+        if start.revision > 0 {
+            if start.revision == newest || self.has_revision(start.revision + 1).await? {
+                return marker.move_to(&self.destination, start).await;
+            }
+            to_stderr("the source has compacted its history; comparing both sides");
         }
-        let survey = Survey::of(self, marker, reached).await?;
-        self.judge(marker, &survey, survey.objection_to_following())?;
-        let position = Position::at(reached, survey.digest());
-        marker.move_to(&self.destination, position).await?;
-        Ok(survey.digest())
+        self.copy(marker, start, newest).await
     }
 
-    /// Fails if the survey has found another source, or if the `objection` is not overruled.
-    fn judge(
+    /// Returns false if the source has compacted `revision`.
+    async fn has_revision(&self, revision: i64) -> Result<bool, Stop> {
+        let any = RangeRequest {
+            revision,
+            ..RangeRequest::key(MARKERS.as_bytes())
+        };
+        match self.source.range(&any).await.map_err(Stop::from) {
+            Err(Stop::Compacted) => Ok(false),
+            answer => answer.map(|_| true),
+        }
+    }
+
+    /// Fails unless the source, with the revision `newest` and the id `data_id`, is the one that
+    /// `position` came from. Returns the position, with the digest and the id if they are known now.
+    async fn recognize(
         &self,
         marker: &Marker,
-        survey: &Survey,
-        objection: Option<String>,
-    ) -> Result<(), Stop> {
-        if let Some(why) = survey.contradiction() {
-            return Err(other_source(&marker.key, &why));
+        position: Position,
+        newest: i64,
+        data_id: Option<u64>,
+    ) -> Result<Position, Stop> {
+        let refuse = |why: &str| Err(other_source(&marker.key, why));
+        let reached = position.revision;
+        if reached > newest {
+            return refuse(&format!(
+                "its revision has gone back from {reached} to {newest}"
+            ));
         }
-        match objection {
-            Some(why) if !self.overwrites => Err(Stop::Refused(why)),
-            _ => Ok(()),
+        let ids = position.data_id.zip(data_id);
+        if ids.is_some_and(|(former, id)| former != id) {
+            return refuse("its data has another id");
         }
+        // An older copy of the data directory has the same id, so the digest is checked too.
+        let digest = match reached {
+            0 => None,
+            _ => digest_at(self, reached).await?,
+        };
+        let digests = position.digest.zip(digest);
+        if digests.is_some_and(|(former, digest)| former != digest) {
+            return refuse(&format!(
+                "it had other keys or values at revision {reached}"
+            ));
+        }
+        let is_first_copy = reached == 0 && position.is_partial;
+        if ids.is_none() && digests.is_none() && !is_first_copy {
+            let revision = if digest.is_some() { reached } else { newest };
+            let survey = Survey::of(self, marker, position, revision).await?;
+            if let Some(why) = survey.doubt_about_source(self.overwrites) {
+                return refuse(&why);
+            }
+        }
+        Ok(Position {
+            digest: digest.or(position.digest),
+            data_id: data_id.or(position.data_id),
+            ..position
+        })
     }
 
-    /// Gives the destination the source's keys at `revision`, unless a survey objects. Deletes its
-    /// other keys only with `--overwrite`.
-    async fn copy(&mut self, marker: &mut Marker, revision: i64) -> Result<Digest, Stop> {
-        let survey = Survey::of(self, marker, revision).await?;
-        self.judge(marker, &survey, survey.objection_to_copying())?;
-        let start = marker.position.unwrap_or_default();
+    /// Brings the destination from `start` to the source's keys at `revision`. Deletes its other keys
+    /// only with `--overwrite`, and otherwise fails if the source may have deleted them.
+    async fn copy(
+        &mut self,
+        marker: &mut Marker,
+        start: Position,
+        revision: i64,
+    ) -> Result<(), Stop> {
+        if !self.overwrites {
+            let survey = Survey::of(self, marker, start, revision).await?;
+            if let Some(why) = survey.objection_to_copying() {
+                return Err(Stop::Refused(why));
+            }
+        }
         marker.move_to(&self.destination, start).await?;
         self.has_started = true;
+        let mut digest = Digest::default();
         let mut pairs = Pairs::new(self, revision);
         let mut batch = MirrorBatch::new(self.max_ops);
         while let Some(pair) = pairs.next().await? {
+            if let Some(wanted) = pair.in_source() {
+                digest.add(wanted);
+            }
             if let Some(change) = self.change_for(pair) {
                 self.add(change, &mut batch, marker).await?;
             }
             self.print_count()?;
         }
-        let reached = Some(Position::at(revision, survey.digest()));
+        let reached = Some(start.advanced(revision, Some(digest)));
         self.written += batch.commit(&self.destination, marker, reached).await?;
-        Ok(survey.digest())
+        Ok(())
     }
 
     fn change_for(&self, pair: Pair) -> Option<KeyUpdate> {

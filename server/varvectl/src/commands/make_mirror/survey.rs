@@ -1,7 +1,4 @@
-//! Compares both sides without writing, and decides whether the mirror may go on.
-//!
-//! A key that the source has not changed since the mirror's position was mirrored already. So the
-//! destination must have it with the same value, or else the source is another one.
+//! Compares both sides without writing, and finds what the mirror would take from the destination.
 
 use super::batch::Marker;
 use super::pairs::{Pair, Pairs};
@@ -9,7 +6,10 @@ use super::position::{Digest, Position};
 use super::{Mirror, Stop};
 use crate::go_format::quote;
 
-/// The findings of a comparison. Of each kind of key, it keeps the first.
+/// The findings of a comparison.
+///
+/// The counts cover the keys that the destination had when the position was written. Its clients may
+/// have written some of them, so no single key proves anything about the source.
 #[derive(Default)]
 pub(super) struct Survey {
     position: Position,
@@ -17,39 +17,38 @@ pub(super) struct Survey {
     all: Digest,
     /// The digest of the source's keys that were created up to the position.
     old: Digest,
-    /// Whether the destination has a key that the source created up to the position.
-    shares_old_key: bool,
-    /// Whether the destination has a value that the source wrote up to the position.
-    shares_old_value: bool,
-    /// A key that should have been mirrored, and that the destination lacks.
-    missing: Option<Vec<u8>>,
-    /// A key that should have been mirrored, and that has another value at the destination.
-    contradicted: Option<Vec<u8>>,
-    /// A key of the destination that has another value at the source.
-    outdated: Option<Vec<u8>>,
-    /// A key of the destination that the source lacks.
+    /// Number of keys that the source has had since the position, with the same or a later value.
+    kept: u64,
+    /// Number of keys with another value, which no update after the position explains.
+    contradicted: u64,
+    /// Number of keys that the source lacks.
+    lost: u64,
+    /// The first key of the destination that the source lacks.
     surplus: Option<Vec<u8>>,
 }
 
 impl Survey {
-    /// Compares the source at `revision` with the destination.
-    pub(super) async fn of(mirror: &Mirror, marker: &Marker, revision: i64) -> Result<Self, Stop> {
+    /// Compares the source at `revision` with the destination, which has reached `position`.
+    pub(super) async fn of(
+        mirror: &Mirror,
+        marker: &Marker,
+        position: Position,
+        revision: i64,
+    ) -> Result<Self, Stop> {
         let mut survey = Self {
-            position: marker.position.unwrap_or_default(),
+            position,
             ..Self::default()
         };
         let mut pairs = Pairs::new(mirror, revision);
         while let Some(pair) = pairs.next().await? {
-            survey.note(pair, mirror.first_revision, marker.mod_revision);
+            survey.note(pair, marker.mod_revision);
         }
         Ok(survey)
     }
 
-    /// Notes a key. The mirror has skipped the source's writes before `first_revision`, and wrote its
-    /// position at the destination's revision `marked_at`.
-    fn note(&mut self, pair: Pair, first_revision: i64, marked_at: i64) {
+    /// Notes a key. The position was written at the destination's revision `marked_at`.
+    fn note(&mut self, pair: Pair, marked_at: i64) {
         let reached = self.position.revision;
-        let mirrored = first_revision..=reached;
         if let Some(wanted) = pair.in_source() {
             self.all.add(wanted);
             if wanted.create_revision <= reached {
@@ -58,23 +57,21 @@ impl Survey {
         }
         match pair {
             Pair::OnlyInDestination(found) => {
+                self.lost += u64::from(found.mod_revision <= marked_at);
                 self.surplus.get_or_insert(found.key);
             }
-            Pair::OnlyInSource(wanted) if mirrored.contains(&wanted.create_revision) => {
-                self.missing.get_or_insert(wanted.key);
-            }
-            Pair::OnlyInSource(_) => {}
-            Pair::InBoth { wanted, found } => {
-                self.shares_old_key |= wanted.create_revision <= reached;
-                if wanted.value == found.value {
-                    self.shares_old_value |= wanted.mod_revision <= reached;
-                    return;
+            Pair::InBoth { wanted, found } if found.mod_revision <= marked_at => {
+                let differs = wanted.value != found.value;
+                // Up to 0.5.0, a comparison resets the position to 0, so the age of keys is unknown.
+                if reached > 0 && wanted.create_revision > reached {
+                    self.contradicted += u64::from(differs);
+                } else if differs && wanted.mod_revision <= reached {
+                    self.contradicted += 1;
+                } else {
+                    self.kept += 1;
                 }
-                if mirrored.contains(&wanted.mod_revision) && found.mod_revision <= marked_at {
-                    self.contradicted.get_or_insert(wanted.key);
-                }
-                self.outdated.get_or_insert(found.key);
             }
+            Pair::InBoth { .. } | Pair::OnlyInSource(_) => {}
         }
     }
 
@@ -83,29 +80,31 @@ impl Survey {
         (self.position.digest).is_some_and(|digest| digest.names == self.old.names)
     }
 
-    /// Returns why the source cannot be the one that the mirror has followed, if a key proves that.
-    pub(super) fn contradiction(&self) -> Option<String> {
-        if self.position.digest == Some(self.all) {
-            return None;
-        }
-        let missing = self.missing.as_ref().filter(|_| !self.has_lost_no_key());
-        let key = self.contradicted.as_ref().or(missing)?;
-        Some(format!(
-            "it has had the key {} since revision {} or earlier, and the destination's copy is \
-             missing or differs",
-            quote(key),
-            self.position.revision
-        ))
+    /// Returns why the source is taken for another one: it lacks or contradicts most keys of the
+    /// destination. This rule is for sources that neither an id nor a digest identifies.
+    pub(super) fn doubt_about_source(&self, overwrites: bool) -> Option<String> {
+        // Keys that the source lacks may be those of the destination's clients. They are not at stake
+        // without `--overwrite`, so one kept key is enough then.
+        let are_harmless = self.has_lost_no_key() || !overwrites && self.kept > 0;
+        let lost = if are_harmless { 0 } else { self.lost };
+        let at_stake = lost + self.contradicted;
+        let is_unchanged = self.position.digest == Some(self.all);
+        (at_stake > self.kept && !is_unchanged).then(|| {
+            format!(
+                "it lacks or contradicts {at_stake} of {} keys of the destination, and no id of its \
+                 data shows that it is the same",
+                at_stake + self.kept
+            )
+        })
     }
 
     /// Returns why a copy needs `--overwrite`, if it does.
     pub(super) fn objection_to_copying(&self) -> Option<String> {
         // If the source has deleted no mirrored key, clients of the destination wrote the surplus.
-        let is_surplus_foreign = self.has_lost_no_key() && !self.position.is_partial;
-        let Some(key) = self.surplus.as_ref().filter(|_| !is_surplus_foreign) else {
-            return self.doubt(self.outdated.as_deref());
-        };
-        let key = quote(key);
+        if self.has_lost_no_key() && !self.position.is_partial {
+            return None;
+        }
+        let key = quote(self.surplus.as_ref()?);
         Some(match self.position.revision {
             0 => format!(
                 "the destination has keys that the source does not have, such as {key}, and a mirror \
@@ -113,34 +112,9 @@ impl Survey {
             ),
             reached => format!(
                 "the source has compacted its changes after revision {reached}, and lacks keys of the \
-                 destination, such as {key}. It has deleted them, or has lost its data. If the source \
-                 is right, confirm with --overwrite, which deletes all such keys"
+                 destination, such as {key}. It may have deleted them. If the source is right, confirm \
+                 with --overwrite, which deletes all such keys"
             ),
         })
-    }
-
-    /// Returns why following the source needs `--overwrite`, if it does.
-    pub(super) fn objection_to_following(&self) -> Option<String> {
-        self.doubt(self.outdated.as_deref().or(self.surplus.as_deref()))
-    }
-
-    /// Returns an objection if the key `at_stake` exists, and nothing shows that the source is the same.
-    fn doubt(&self, at_stake: Option<&[u8]>) -> Option<String> {
-        let is_recognized = self.position.revision == 0
-            || self.has_lost_no_key()
-            || self.shares_old_value
-            || self.shares_old_key && self.position.digest.is_none();
-        let key = at_stake.filter(|_| !is_recognized)?;
-        Some(format!(
-            "no key shows that the source is the one that this mirror has followed, and the \
-             destination differs from it, such as in {}. If the source is right, confirm with \
-             --overwrite",
-            quote(key)
-        ))
-    }
-
-    /// Returns the digest of the source at the compared revision.
-    pub(super) fn digest(&self) -> Digest {
-        self.all
     }
 }
