@@ -39,7 +39,7 @@ pub(crate) const BACKUP_METRICS_INTERVAL: Duration = Duration::from_secs(5);
 /// Seconds after which a backup chain gets a new file even without changes, as a heartbeat.
 pub(crate) const BACKUP_QUIET_SECONDS: i64 = 60;
 
-/// Gap in seconds between two backup files above which it counts as a possible outage of the backup. A
+/// Gap in seconds between two answered polls of the backup above which it counts as a possible outage of the backup. A
 /// restore to a time inside such a gap fails if a change in the gap has no reliable time.
 pub(crate) const BACKUP_AWAY_SECONDS: i64 = 2;
 

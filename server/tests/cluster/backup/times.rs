@@ -81,6 +81,24 @@ fn below_cluster_version_4_a_restore_is_refused_if_no_backup_ran_at_the_target_t
 }
 
 #[test]
+fn the_moment_before_a_change_of_users_on_an_idle_cluster_is_restored() {
+    let cluster = dating_cluster(1);
+    for line in ["user add ada:pw", "put a v"] {
+        run(&cluster, line).unwrap();
+    }
+    let _follower = Follower::start(&cluster, "");
+    await_saved(&cluster, 2);
+    let seconds = [(); 4].map(|()| passed_second());
+    for line in ["user delete ada", "put b v"] {
+        run(&cluster, line).unwrap();
+    }
+    await_saved(&cluster, 3);
+    let new = super::restored(&cluster, &format!("backup --at {}", seconds[2])).unwrap();
+    assert_eq!(run(&new, "user list").unwrap(), "ada\n");
+    assert_eq!(run(&new, "get a z").unwrap(), "a\nv\n");
+}
+
+#[test]
 fn a_restore_of_a_time_after_the_last_file_is_refused_and_names_that_file() {
     let cluster = dating_cluster(1);
     let follower = Follower::start(&cluster, "");

@@ -10,6 +10,8 @@
 //!        number   time             cluster  history  chain    revision
 //! ```
 //!
+//! A file after which the cluster was idle may have an [idle note](name::IDLE_NOTE) beside it.
+//!
 //! Invariants:
 //! - A file or folder is not part of the backup if its name ends with `.part`. Others never change.
 //! - No two chains have files with the same name, even if they were written on different hosts.

@@ -271,8 +271,7 @@ impl History {
             };
             timeline.add(chain.files[verified], &facts.marks);
             if let Some(before) = &before {
-                let window = [chain.files[verified - 1], chain.files[verified]];
-                doubt = doubt.or(doubt_about_gap(second, window, before, &facts));
+                doubt = doubt.or(doubt_about_gap(second, chain, verified, before, &facts));
             }
             before = Some(facts);
             verified += 1;
@@ -350,14 +349,20 @@ impl History {
     }
 }
 
-/// Returns a doubt if `second` falls into a long gap between two backup files, and changes were made
-/// in that gap whose exact time is unknown.
+/// Returns a doubt if `second` falls into a long time before the file at `position` in which the
+/// backup did not see the cluster, and changes were made then whose exact time is unknown.
 fn doubt_about_gap(
     second: i64,
-    [opened, closed]: [ChainFile; 2],
+    chain: &Chain,
+    position: usize,
     before: &Facts,
     after: &Facts,
 ) -> Option<String> {
+    let opened = ChainFile {
+        time: chain.last_seen(position - 1),
+        ..chain.files[position - 1]
+    };
+    let closed = chain.files[position];
     let is_long = closed.time - opened.time > BACKUP_AWAY_SECONDS;
     if !is_long || !(opened.time..closed.time).contains(&second) {
         return None;

@@ -12,6 +12,10 @@ use crate::time::format_time;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
+/// The extension of a note beside a snapshot file of the same name. The note holds the last second,
+/// counted from 1970, in which the backup saw the cluster still in that file's state.
+pub(super) const IDLE_NOTE: &str = "idle";
+
 /// Returns a random id of eight hexadecimal digits.
 pub(super) fn random_id() -> u32 {
     RandomState::new().hash_one(0) as u32 | 0x1000_0000

@@ -100,6 +100,8 @@ struct Follower<'a> {
     write_failed_at: Option<Instant>,
     /// The upper 32 bits of the cluster id in the last status reply from a member.
     cluster: u32,
+    /// The second in which that status was requested.
+    asked_at: i64,
 }
 
 /// Backs up the cluster continuously, until the cluster rejects this user or another backup process
@@ -129,6 +131,7 @@ fn last_end(history: &History) -> Option<(ChainEnd, bool)> {
         history: history.id,
         last: chain.files[position],
         base,
+        idle_until: None,
     };
     let chain = history.newest();
     match chain.verify(chain.files.len()) {
@@ -173,6 +176,7 @@ impl<'a> Follower<'a> {
             full_time: history.map_or(0, |it| it.newest().first().time),
             write_failed_at: None,
             cluster: 0,
+            asked_at: 0,
         })
     }
 
@@ -215,6 +219,7 @@ impl<'a> Follower<'a> {
     /// saves them. Returns false if all members fail.
     async fn round(&mut self) -> Result<bool, Halt> {
         for _ in 0..self.members.count() {
+            self.asked_at = self.clock.second();
             let status = self.members.status().await;
             if !self.claim.holds()? {
                 return Err(Halt::Replaced);
@@ -285,7 +290,10 @@ impl<'a> Follower<'a> {
         let is_same_cluster = last.id.is_none_or(|id| id.cluster == self.cluster);
         let is_quiet = is_same_cluster && index == end.base.index && revision == end.base.revision;
         if is_quiet && age < BACKUP_QUIET_SECONDS {
-            return Ok(Some(end.clone()));
+            return Ok(Some(ChainEnd {
+                idle_until: Some(self.asked_at),
+                ..end.clone()
+            }));
         }
         let transfer = match self.members.changes_since(end.base).await {
             Err(Setback::Member(error)) if error.api().is_some_and(is_final) => {
@@ -305,8 +313,12 @@ impl<'a> Follower<'a> {
                 ..last
             },
             base: transfer.base,
+            idle_until: None,
             ..end.clone()
         };
+        if transfer.base.index != end.base.index {
+            end.note_idle_time(next.last.time)?;
+        }
         self.members.reuse(transfer.save(&next.path()).await?);
         Ok(Some(next))
     }
@@ -365,6 +377,7 @@ impl<'a> Follower<'a> {
             history,
             last,
             base,
+            idle_until: None,
         };
         Ok((full, saving))
     }

@@ -9,9 +9,10 @@ use varve_migrate::output::Output;
 use varve_protocol::SnapshotBase;
 
 use crate::backup::chain::cannot;
-use crate::backup::name::{ChainFile, HistoryId};
+use crate::backup::name::{ChainFile, HistoryId, IDLE_NOTE};
 use crate::failure::{CtlError, failed};
 use crate::restore::{FILE_MODE, base_of, beside_the_sockets, download};
+use crate::tuning::BACKUP_AWAY_SECONDS;
 
 /// Why a round of the continuous backup failed.
 pub(super) enum Setback {
@@ -41,9 +42,23 @@ pub(super) struct ChainEnd {
     pub(super) history: HistoryId,
     pub(super) last: ChainFile,
     pub(super) base: SnapshotBase,
+    /// The last second in which a later round found the cluster still in this state.
+    pub(super) idle_until: Option<i64>,
 }
 
 impl ChainEnd {
+    /// Records how long the state lasted, if the next change is saved only at `next_time`. A restore
+    /// could not tell the time between both files from an outage of the backup otherwise.
+    pub(super) fn note_idle_time(&self, next_time: i64) -> Result<(), CtlError> {
+        let is_long = next_time - self.last.time > BACKUP_AWAY_SECONDS;
+        let Some(second) = self.idle_until.filter(|_| is_long) else {
+            return Ok(());
+        };
+        // No sync: without the note, a restore fails instead of being wrong.
+        let path = self.path().with_extension(IDLE_NOTE);
+        fs::write(&path, format!("{second}\n")).map_err(cannot("write", &path))
+    }
+
     pub(super) fn path(&self) -> PathBuf {
         self.folder.join(self.last.name())
     }
