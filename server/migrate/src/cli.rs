@@ -237,17 +237,26 @@ fn export(args: ExportArgs) -> Result<String, MigrateError> {
     };
     let to = args.to;
     let export = Export { source, to };
+    let (exported, last) = export.run_to_last_entry()?;
     let Exported {
         revision,
         changes,
         bytes,
         ..
-    } = export.run()?;
-    Ok(format!(
+    } = exported;
+    let mut report = format!(
         "exported {} up to revision {revision} to {} ({bytes} bytes)\n",
         counted(changes, "change"),
         export.to.display()
-    ))
+    );
+    if matches!(&export.source, Source::Path { path, .. } if path.is_dir()) {
+        report += &format!(
+            "the member's last log entry has term {} and index {}; among the exports of several \
+             members, take the highest term, then the highest index\n",
+            last.term, last.index
+        );
+    }
+    Ok(report)
 }
 
 /// Returns the first node of a list of endpoints. One suffices, because every member has all data.

@@ -34,6 +34,42 @@ async fn the_export_of_a_killed_member_and_a_forced_cluster_have_the_last_acknow
     assert_eq!(found.as_deref(), Some("paid"));
 }
 
+#[tokio::test]
+async fn the_export_with_the_highest_term_and_index_is_not_that_of_a_deposed_leader() {
+    let mut cluster = Cluster::start(3, &[]);
+    put(&cluster.client(), "first", "1").await.unwrap();
+    let leader = cluster.leader().await;
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    let client = cluster.members[leader].client();
+    client.get(b"first").await.unwrap();
+    for other in others {
+        cluster.members[other].kill();
+    }
+    let writes = (0..6).map(|_| put(&client, "uncommitted", "1"));
+    let writes = futures_util::future::join_all(writes);
+    let _ = tokio::time::timeout(std::time::Duration::from_millis(500), writes).await;
+    cluster.members[leader].kill();
+    for other in others {
+        cluster.spawn(other);
+    }
+    let client = cluster.members[others[0]].client();
+    crate::common::fill::insist(|| put(&client, "acknowledged", "1")).await;
+    cluster.members.iter_mut().for_each(|member| member.kill());
+    let last_entry = |index: &usize| {
+        let source = cluster.members[*index].data_dir.to_str().unwrap();
+        let to = index.to_string();
+        let (_, said) = run_to_end(&["export", "--from", source, "--to", &to], cluster.path());
+        ["has term ", "and index "].map(|label| {
+            let rest = said.split_once(label).expect(&said).1;
+            let number = rest.split([' ', ';']).next().unwrap();
+            number.parse::<u64>().unwrap()
+        })
+    };
+    let best = (0..3).max_by_key(last_entry).unwrap();
+    let file = std::fs::read(cluster.path().join(best.to_string())).unwrap();
+    assert!(file.windows(12).any(|bytes| bytes == b"acknowledged"));
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_running_member_that_may_lack_acknowledged_writes_is_not_exported() {
