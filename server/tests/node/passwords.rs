@@ -9,7 +9,12 @@ use tokio::net::TcpSocket;
 use crate::common::certificates::Authority;
 use crate::common::{NODE, NodeProcess, PATIENCE, varvectl};
 
-const PASSWORDS: [&str; 3] = ["hunter2", "hunter/hunter,hunter", "hunter@hunter#\"hunter"];
+const PASSWORDS: [&str; 4] = [
+    "hunter2",
+    "1234/hunter2",
+    "hunter/hunter,hunter",
+    "hunter@hunter#\"hunter",
+];
 
 /// Adds the words of a line to a command. Leading words `NAME=VALUE` are variables.
 fn add_words(command: &mut Command, line: &str) {
@@ -92,6 +97,8 @@ fn the_errors_of_varvectl_repeat_no_password() {
         "--endpoints URL --debug ls",
         "--endpoints HOST make-mirror URL --prefix a",
         "--user= ada:SECRET get a",
+        "--endpoints HOST --user ada SECRET get a",
+        "--endpoints HOST --user=ada SECRET get a",
         "--dial-timeout --password=SECRET get a",
         "--endpoints HOST --no-sync --debug VARVECTL_API=2 user add ada:SECRET",
     ];

@@ -81,6 +81,11 @@ fn start<C: FromArgMatches>(
     let matches = command.try_get_matches_from(arguments);
     let cli = match matches.and_then(|mut matches| C::from_arg_matches_mut(&mut matches)) {
         Ok(cli) => cli,
+        Err(error) if usage::may_quote_password(&error, arguments) => {
+            return Err(failed(
+                "unknown command after the user's name; a password is given as NAME:PASSWORD",
+            ));
+        }
         Err(error) => match missing::refusal(&error, arguments) {
             Some(refusal) => return Err(failed(refusal)),
             None => return usage::explain(&safe_error(error)),

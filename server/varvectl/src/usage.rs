@@ -1,5 +1,7 @@
 //! Errors for an invalid command line, in the words of etcdctl's flag library.
 
+use std::ffi::OsString;
+
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::called::Called;
@@ -15,6 +17,23 @@ pub(crate) fn explain(error: &clap::Error) -> CtlResult {
         | ErrorKind::DisplayVersion => to_stdout(error.render().to_string().as_bytes()),
         _ => Err(failed(message(error))),
     }
+}
+
+/// Returns whether the error is about an unknown command that directly follows `--user NAME`.
+pub(crate) fn may_quote_password(error: &clap::Error, arguments: &[OsString]) -> bool {
+    let Some(ContextValue::String(command)) = error.get(ContextKind::InvalidSubcommand) else {
+        return false;
+    };
+    let words = Vec::from_iter(arguments.iter().map(|it| it.to_string_lossy()));
+    let before = words
+        .split(|word| word == command)
+        .next()
+        .unwrap_or_default();
+    let [.., flag, name] = before else {
+        return false;
+    };
+    let (flag, name) = name.split_once('=').unwrap_or((flag, name));
+    matches!(flag, "--user" | "--username" | "-u") && !name.contains(':')
 }
 
 /// Returns the text after `Error: `.

@@ -80,8 +80,17 @@ fn hide(text: &str, colon: Option<usize>) -> String {
 fn is_port(text: &str) -> bool {
     let rest = text.trim_start_matches(|it: char| it.is_ascii_digit());
     let is_number = text[..text.len() - rest.len()].parse::<u16>().is_ok();
-    is_number
-        && (rest.is_empty() || rest.starts_with(['/', ',', ' ', ':', ';', '"', '\'', ')', ']']))
+    let ends_address =
+        rest.is_empty() || rest.starts_with([',', ' ', ':', ';', '"', '\'', ')', ']']);
+    is_number && (ends_address || is_path(rest))
+}
+
+/// Returns whether the text after a port begins with a path, and not with the rest of a password. Only
+/// the paths of the APIs may contain an `@`.
+fn is_path(text: &str) -> bool {
+    let word = text.split([' ', '"', '\n']).next().unwrap_or_default();
+    let is_known = ["/,", "/v2/", "/v3/"].iter().any(|it| word.starts_with(it));
+    word.starts_with('/') && (is_known || !word.contains('@'))
 }
 
 #[cfg(test)]
@@ -94,12 +103,22 @@ mod tests {
             "a=http://h:1,b@c=https://[::1]:2,d@e=http://h:3",
             "unix:///run/a:b@c,unix:a:b@c",
             "http://h:2379/v2/keys/user:ada@example.com",
-            "[::1]:2379,h:1/a@b",
+            "[::1]:2379,h:1/a",
+            "a=http://h:1/,b@c=http://h:2/",
         ] {
             assert_eq!(addresses_without_passwords(list), list);
             assert_eq!(without_passwords(list), list);
         }
         let text = "http://h:1: no key user:ada@example.com";
+        assert_eq!(without_passwords(text), text);
+    }
+
+    #[test]
+    fn a_password_that_begins_like_a_port_and_a_path_is_hidden() {
+        let url = "http://u:1234/hunter2@host";
+        assert_eq!(without_passwords(url), "http://u:***@host");
+        assert_eq!(addresses_without_passwords(url), "http://u:***@host");
+        let text = "http://h:1/health refuses ada@example.com";
         assert_eq!(without_passwords(text), text);
     }
 
