@@ -23,7 +23,7 @@ const NODE_LAYERS: &str = "main lib program gateway lifecycle
 
 /// The modules of `varve-raft`, from the top down.
 const RAFT_LAYERS: &str = "lib bin tests fuzz simulation node consensus snapshot data_dir wire log
-    config transport responder status error membership auth v2_prefix paths tuning";
+    config transport responder status error membership v2_prefix auth paths tuning";
 
 /// The modules of `varve-engine`, from the top layer down: the stores, the engines, their trait and the
 /// log, and utilities.

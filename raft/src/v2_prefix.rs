@@ -28,7 +28,9 @@ pub fn stored(view: &View) -> Result<Option<Vec<u8>>, MvccError> {
 /// users have rights that a prefix would void.
 pub fn may_be_used(view: &View, auth: &Auth) -> bool {
     let roles = auth.roles().filter_map(|name| auth.role(name));
-    let has_rights = roles.flatten().any(|right| right.key.starts_with(b"/"));
+    let mut paths = (roles.flatten().map(|right| &right.key)).filter(|key| key.starts_with(b"/"));
+    // A right for less than a directory lets the v2 API write a file without the directory's marker.
+    let has_rights = paths.any(|path| auth.is_enabled() || !path.ends_with(b"/"));
     has_rights || auth.allows_guests() || has_shared_keys(view)
 }
 

@@ -197,12 +197,21 @@ pub(crate) const MAINTENANCE_WARNING_INTERVAL: Duration = Duration::from_secs(60
 /// Maximum interval between two automatic compactions.
 pub(crate) const AUTO_COMPACTION_INTERVAL_MAX: Duration = Duration::from_secs(300);
 
-/// The room on a member's disk below which history without a retention is compacted. It holds a few log
-/// segments, and the pages of a checkpoint.
-pub(crate) const DISK_ROOM_BYTES: u64 = 256 << 20;
+/// The room on a member's disk below which history without a retention is compacted, even without writes.
+pub(crate) const DISK_ROOM_LEAST_BYTES: u64 = 64 << 20;
 
-/// Interval at which a member compares the room on its disk with [`DISK_ROOM_BYTES`].
+/// The room on a member's disk from which no history is compacted, at any rate of writes. It holds a few
+/// log segments, and the pages of a checkpoint.
+pub(crate) const DISK_ROOM_MOST_BYTES: u64 = 256 << 20;
+
+/// Interval at which a member with much history measures the room on its disk.
 pub(crate) const DISK_ROOM_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The number of polls for which the room on a disk must last at the current rate of writes.
+pub(crate) const DISK_ROOM_POLLS_AHEAD: u64 = 10;
+
+/// The number of polls after which space that another program has taken counts as lost.
+pub(crate) const DISK_ROOM_POLLS_REMEMBERED: usize = 30;
 
 /// The bytes of history up to which none is compacted for room on a disk. Something else has filled it then.
 pub(crate) const HISTORY_KEPT_ON_TIGHT_DISK_BYTES: u64 = 64 << 20;

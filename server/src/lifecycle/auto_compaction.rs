@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 use varve_raft::wall_clock;
 use varve_types::{ApiError, Command, CompactionRequest};
 
+use super::disk_room;
 use crate::config::AutoCompaction;
 use crate::lifecycle::agreement::ask_members;
 use crate::service::{Guarded, Service};
 use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::{
     AUTO_COMPACTION_DELAY, AUTO_COMPACTION_INTERVAL_MAX, AUTO_COMPACTION_START_DELAY,
-    DISK_ROOM_BYTES, DISK_ROOM_POLL_INTERVAL, HISTORY_KEPT_ON_TIGHT_DISK_BYTES,
     MAINTENANCE_WARNING_INTERVAL, REVISION_COUNT_POLL_INTERVAL, REVISION_TIME_TOLERANCE,
 };
 
@@ -41,7 +41,7 @@ pub(super) async fn run(service: Arc<Service>) {
                 0 => tracing::info!("{}", AutoCompaction::Off),
                 _ => tracing::info!("history stays until its room is needed"),
             }
-            tokio::join!(keep_retention(&service), keep_room_on_disk(&service));
+            tokio::join!(keep_retention(&service), disk_room::keep(&service));
         }
     }
 }
@@ -104,50 +104,6 @@ async fn retention_in_force(service: &Service) -> AutoCompaction {
     longest.unwrap_or_default()
 }
 
-/// Compacts the oldest history whenever this member's disk is short of room, which comes before the quota
-/// on a small disk.
-async fn keep_room_on_disk(service: &Arc<Service>) {
-    let notices = LogLimit::new(MAINTENANCE_WARNING_INTERVAL);
-    loop {
-        tokio::time::sleep(DISK_ROOM_POLL_INTERVAL).await;
-        let view = service.node.view();
-        let history = view.bytes_in_use().saturating_sub(view.live_bytes());
-        let may_go = service.node.members().history_gives_way() && !view.compaction_pending();
-        drop(view);
-        if history <= HISTORY_KEPT_ON_TIGHT_DISK_BYTES || !may_go {
-            continue;
-        }
-        let here = Arc::clone(service);
-        // The disk may hang.
-        let found = tokio::task::spawn_blocking(move || revision_for_room(&here, history)).await;
-        if let Ok(Some(revision)) = found
-            && compact(&Guarded::for_node(service), revision).await
-            && notices.pass().is_some()
-        {
-            tracing::info!("compacted old history, because the disk is short of room");
-        }
-    }
-}
-
-/// Returns the revision after the oldest quarter of `history` bytes, if the disk is short of room.
-fn revision_for_room(service: &Service, history: u64) -> Option<i64> {
-    let backend = service.node.backend();
-    let free = backend.free_bytes();
-    if free >= DISK_ROOM_BYTES {
-        return None;
-    }
-    let stats = backend.stats();
-    if free + stats.file_bytes.saturating_sub(stats.used_bytes) >= DISK_ROOM_BYTES {
-        return None;
-    }
-    let view = service.node.view();
-    // An error of the store is reported elsewhere.
-    let found = view.oldest_within(view.compacted().max(1) + 1, history - history / 4);
-    // The newest revision keeps the values that it has replaced, in case that was a mistake.
-    let revision = found.ok()?.min(view.revision() - 1);
-    (revision > view.compacted().max(1)).then_some(revision)
-}
-
 /// Returns the revision to compact at, if a compaction is due and there is history to remove.
 fn due_revision(service: &Service, policy: &mut Policy) -> Option<i64> {
     let view = service.node.view();
@@ -199,7 +155,7 @@ async fn may_compact(service: &Service, retention: AutoCompaction, warnings: &Lo
 }
 
 /// Compacts the history before `revision`. Returns whether that succeeded or was already done.
-async fn compact(node: &Guarded, revision: i64) -> bool {
+pub(super) async fn compact(node: &Guarded, revision: i64) -> bool {
     let request = CompactionRequest {
         revision,
         physical: false,

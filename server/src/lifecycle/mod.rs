@@ -6,8 +6,9 @@
 //! does both for nodes with `--join`. While a node waits for other members, [`standby`] answers on
 //! its ports. `force_new_cluster` looks for members that the flag would remove, and `restored` for
 //! those that a restored member must not meet. `founder` handles a first member that has lost its
-//! data directory. While the node serves, `auto_compaction` removes old history, and `quota` keeps
-//! the cluster's quota and warns before it is used up. In a container, [`orphans`] removes zombies.
+//! data directory. While the node serves, `auto_compaction` and `disk_room` remove old history, and
+//! `quota` keeps the cluster's quota and warns before it is used up. In a container,
+//! [`orphans`] removes zombies.
 //! `takeover` replaces a member of etcd, and [`rehearsal`] tries that start beforehand. `own_urls` keeps a
 //! copy of a member away from its cluster. [`open_files`] and `address_space` deal with the limits of
 //! the process. `inquiry` tells a tool the settings of a start.
@@ -17,6 +18,7 @@ mod agreement;
 mod assembly;
 mod auto_compaction;
 pub mod data_dir;
+mod disk_room;
 mod error;
 mod first_start;
 mod force_new_cluster;

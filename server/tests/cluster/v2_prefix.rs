@@ -75,6 +75,11 @@ fn an_upgraded_cluster_that_has_not_used_v2_gets_the_prefix() {
     let (cluster, upgrade) = start_before_upgrade();
     let member = &cluster.members[0];
     ctl(member, "put /registry/pod live");
+    ctl(member, "role add app");
+    ctl(
+        member,
+        "role grant-permission app write /registry/ --prefix",
+    );
     assert_eq!(status(member, "GET", "/registry/pod"), 200);
     upgrade(&cluster);
     assert_eq!(status(member, "DELETE", "/registry?recursive=true"), 404);

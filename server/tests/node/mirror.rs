@@ -426,3 +426,42 @@ async fn a_user_that_may_not_read_the_data_id_can_run_a_mirror() {
     let _mirror = Mirror::start(&source, &destination, &["--user=ada:pw", "--prefix=a"]);
     wait_for(&destination.client(), &["a=1"]).await;
 }
+
+#[tokio::test]
+async fn overwrite_lets_no_older_copy_of_the_sources_directory_roll_the_destination_back() {
+    let (mut source, destination, mirror) = mirrored().await;
+    let dir = source.members[0].data_dir.clone();
+    let older = source.path().join("older");
+    let restart = |source: &mut Cluster, between: &dyn Fn()| {
+        source.members[0].kill();
+        between();
+        source.spawn(0);
+        source.wait_healthy();
+    };
+    delete(&source.client(), "b").await;
+    restart(&mut source, &|| {
+        let mut copy = std::process::Command::new("cp");
+        assert!(
+            copy.arg("-a")
+                .args([&dir, &older])
+                .status()
+                .unwrap()
+                .success()
+        );
+    });
+    put(&source.client(), "a", "new").await;
+    put(&source.client(), "c", "new").await;
+    wait_for(&destination.client(), &["a=new", "c=new"]).await;
+    drop(mirror);
+
+    restart(&mut source, &|| {
+        std::fs::remove_dir_all(&dir).unwrap();
+        std::fs::rename(&older, &dir).unwrap();
+    });
+    for _ in 0..5 {
+        put(&source.client(), "other", "key").await;
+    }
+    compact(&source.client()).await;
+    Mirror::start(&source, &destination, &["--overwrite"]).await_refusal("is not the one");
+    assert_eq!(contents(&destination.client()).await, ["a=new", "c=new"]);
+}

@@ -433,15 +433,14 @@ fn recent_history_gives_way_if_the_disk_of_a_follower_is_short_of_room() {
     let nodes = Nodes::start();
     let leader = nodes.leader();
     let client = nodes.client(&[leader]);
+    nodes.nodes[(leader + 1) % 3].gate.report_little_room();
     let value = "v".repeat(1 << 20);
-    for _ in 0..80 {
+    for _ in 0..70 {
         nodes.clients.block_on(put(&client, "k", &value)).unwrap();
     }
     let view = || nodes.nodes[leader].running.handle().view();
-    assert_eq!(view().compacted(), -1);
-    nodes.nodes[(leader + 1) % 3].gate.report_little_room();
     wait_until("history has given way", || view().compacted() > 0);
-    assert!((55 << 20..64 << 20).contains(&view().bytes_in_use()));
+    assert!((45 << 20..64 << 20).contains(&view().bytes_in_use()));
 }
 
 #[test]

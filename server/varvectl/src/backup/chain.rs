@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use varve_engine::mvcc::{SnapshotFact, SnapshotInfo};
 
-use super::name::{ChainFile, HistoryId, IDLE_NOTE, folder_name, folder_number};
+use super::name::{ChainFile, HistoryId, folder_name, folder_number, idle_note};
 use crate::failure::{CtlError, CtlResult, bail, failed};
 use crate::restore::{continues, of_file, open_snapshot, outline};
 
@@ -58,7 +58,7 @@ impl Chain {
 
     /// Returns the last second in which the backup saw the cluster in the state of a file.
     pub(super) fn last_seen(&self, position: usize) -> i64 {
-        let note = std::fs::read_to_string(self.path(position).with_extension(IDLE_NOTE));
+        let note = std::fs::read_to_string(idle_note(&self.path(position)));
         let second = note.ok().and_then(|text| text.trim().parse().ok());
         self.files[position].time.max(second.unwrap_or(0))
     }

@@ -10,7 +10,7 @@
 //!        number   time             cluster  history  chain    revision
 //! ```
 //!
-//! A file after which the cluster was idle may have an [idle note](name::IDLE_NOTE) beside it.
+//! A file after which the cluster was idle may have an [idle note](name::idle_note) beside it.
 //!
 //! Invariants:
 //! - A file or folder is not part of the backup if its name ends with `.part`. Others never change.

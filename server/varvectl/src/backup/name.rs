@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Display};
 use std::hash::{BuildHasher, RandomState};
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use jiff::Timestamp;
@@ -12,9 +13,13 @@ use crate::time::format_time;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
-/// The extension of a note beside a snapshot file of the same name. The note holds the last second,
-/// counted from 1970, in which the backup saw the cluster still in that file's state.
-pub(super) const IDLE_NOTE: &str = "idle";
+/// Returns the path of the note beside the snapshot file `file`. The note holds the last second, counted
+/// from 1970, in which the backup saw the cluster still in that file's state. It is a hidden file, so that
+/// the shell's `*` names only snapshots.
+pub(super) fn idle_note(file: &Path) -> PathBuf {
+    let name = file.file_stem().unwrap_or_default().display();
+    file.with_file_name(format!(".{name}.idle"))
+}
 
 /// Returns a random id of eight hexadecimal digits.
 pub(super) fn random_id() -> u32 {

@@ -9,7 +9,7 @@ use varve_migrate::output::Output;
 use varve_protocol::SnapshotBase;
 
 use crate::backup::chain::cannot;
-use crate::backup::name::{ChainFile, HistoryId, IDLE_NOTE};
+use crate::backup::name::{ChainFile, HistoryId, idle_note};
 use crate::failure::{CtlError, failed};
 use crate::restore::{FILE_MODE, base_of, beside_the_sockets, download};
 use crate::tuning::BACKUP_AWAY_SECONDS;
@@ -55,7 +55,7 @@ impl ChainEnd {
             return Ok(());
         };
         // No sync: without the note, a restore fails instead of being wrong.
-        let path = self.path().with_extension(IDLE_NOTE);
+        let path = idle_note(&self.path());
         fs::write(&path, format!("{second}\n")).map_err(cannot("write", &path))
     }
 

@@ -125,10 +125,14 @@ impl Mirror {
             ));
         }
         let is_first_copy = reached == 0 && position.is_partial;
-        if ids.is_none() && digests.is_none() && !is_first_copy {
+        if digests.is_none() && !is_first_copy {
             let revision = if digest.is_some() { reached } else { newest };
             let survey = Survey::of(self, marker, position, revision).await?;
-            if let Some(why) = survey.doubt_about_source(self.overwrites) {
+            let doubt = match ids {
+                Some(_) => survey.doubt_about_history(),
+                None => survey.doubt_about_source(self.overwrites),
+            };
+            if let Some(why) = doubt {
                 return refuse(&why);
             }
         }

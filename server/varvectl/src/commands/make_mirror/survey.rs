@@ -98,6 +98,19 @@ impl Survey {
         })
     }
 
+    /// Returns why a source with the right id is taken for an older copy of its data directory: it
+    /// contradicts most keys that both sides have. Keys that it lacks may have been deleted.
+    pub(super) fn doubt_about_history(&self) -> Option<String> {
+        let is_unchanged = self.position.digest == Some(self.all);
+        (self.contradicted > self.kept && !is_unchanged).then(|| {
+            format!(
+                "no write since the last position explains its values of {} of {} keys",
+                self.contradicted,
+                self.contradicted + self.kept
+            )
+        })
+    }
+
     /// Returns why a copy needs `--overwrite`, if it does.
     pub(super) fn objection_to_copying(&self) -> Option<String> {
         // If the source has deleted no mirrored key, clients of the destination wrote the surplus.
