@@ -190,7 +190,7 @@ fn a_purge_of_debians_etcd_leaves_the_data_from_the_switch_until_an_undo() {
     site.0.run(BUILD_DEBIANS_ETCD);
     site.0.run("scp -r etcd-server.deb 10.0.0.1:");
     site.on(1, "dpkg -i etcd-server.deb").unwrap();
-    let state = "dpkg-query --control-list etcd-server; dpkg-divert --list varve";
+    let state = "dpkg-query --control-list etcd-server | sort; dpkg-divert --list varve";
     let before = site.on(1, state);
     let [prepare, switch] = commands(WITH_SYSTEMD);
     let [undo] = commands(("migration.md", "Undo"));
