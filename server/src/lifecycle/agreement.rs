@@ -146,9 +146,8 @@ async fn agree(
         obstacle = set_data_id(service).await.err().or(obstacle);
         v2_prefix::set(service, &answers).await?;
         obstacle = obstacle.or(set_quota(service, &answers).await);
-        obstacle = obstacle.or(v2_prefix::check_flags(service, &answers)
-            .err()
-            .map(Obstacle::from));
+        let flags = v2_prefix::check_flags(service, &answers);
+        obstacle = obstacle.or(flags.err().map(Obstacle::from));
     }
     let answered = answers
         .iter()

@@ -52,10 +52,11 @@ async fn keep_retention(service: &Arc<Service>) {
     let job = &service.metrics.auto_compaction;
     let mut kept = AutoCompaction::Off;
     let mut policy = None;
-    let mut is_first = true;
+    let mut longest_pause = AUTO_COMPACTION_START_DELAY;
     loop {
         let retention = retention_in_force(service).await;
-        if std::mem::replace(&mut kept, retention) != retention {
+        if kept != retention {
+            kept = retention;
             policy = Policy::of(retention);
         }
         let interval = policy
@@ -67,18 +68,13 @@ async fn keep_retention(service: &Arc<Service>) {
             job.expect_nothing();
         } else if let Some(revision) = revision {
             job.expect_within(interval + AUTO_COMPACTION_DELAY);
-            if may_compact(service, retention, &warnings).await
-                && compact(&Guarded::for_node(service), revision).await
+            if may_compact(service, retention, &warnings).await && compact(service, revision).await
             {
                 job.complete();
             }
         }
-        let pause = if std::mem::take(&mut is_first) {
-            interval.min(AUTO_COMPACTION_START_DELAY)
-        } else {
-            interval
-        };
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(interval.min(longest_pause)).await;
+        longest_pause = Duration::MAX;
     }
 }
 
@@ -155,11 +151,12 @@ async fn may_compact(service: &Service, retention: AutoCompaction, warnings: &Lo
 }
 
 /// Compacts the history before `revision`. Returns whether that succeeded or was already done.
-pub(super) async fn compact(node: &Guarded, revision: i64) -> bool {
+pub(super) async fn compact(service: &Arc<Service>, revision: i64) -> bool {
     let request = CompactionRequest {
         revision,
         physical: false,
     };
+    let node = Guarded::for_node(service);
     match node.write(&Command::Compaction(request)).await {
         Ok(_) => tracing::debug!("compacted the history before revision {revision}"),
         // A client has already compacted this revision.

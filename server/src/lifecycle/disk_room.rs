@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
 use super::auto_compaction::compact;
-use crate::service::{Guarded, Service};
+use crate::service::Service;
 use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::{
     DISK_ROOM_LEAST_BYTES, DISK_ROOM_MOST_BYTES, DISK_ROOM_POLL_INTERVAL, DISK_ROOM_POLLS_AHEAD,
@@ -46,7 +46,7 @@ pub(super) async fn keep(service: &Arc<Service>) {
         let here = Arc::clone(service);
         let found = spawn_blocking(move || revision_that_keeps(&here, history - history / 4)).await;
         if let Ok(Some(revision)) = found
-            && compact(&Guarded::for_node(service), revision).await
+            && compact(service, revision).await
         {
             in_use = service.node.view().bytes_in_use();
             if notices.pass().is_some() {

@@ -89,7 +89,8 @@ async fn has_used_v2(service: &Service) -> bool {
     if service.node.members().quota().is_none() && service.lifecycle.began_empty {
         return false;
     }
-    let (view, auth) = (service.node.view(), service.node.auth());
+    let view = service.node.view();
+    let auth = service.node.auth();
     let found = spawn_blocking(move || may_be_used(&view, &auth)).await;
     found.unwrap_or(true)
 }

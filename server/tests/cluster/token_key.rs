@@ -10,9 +10,9 @@ use serde_json::Value;
 use varve_engine::backend::memory::Memory;
 use varve_engine::mvcc::{SnapshotFileReader, SnapshotSink, Store};
 
-use super::versions::enable_auth;
+use super::versions::snapshot_with_auth;
+use crate::common::Member;
 use crate::common::http::{Answer, begin_as};
-use crate::common::{Cluster, Member, run_varvectl};
 
 const MAC_BYTES: usize = 32;
 
@@ -50,12 +50,7 @@ fn signs_tokens(key: &[u8], member: &Member) -> bool {
 
 #[test]
 fn the_key_in_a_snapshot_signs_no_token_of_its_source_or_of_its_restore() {
-    let source = Cluster::start(1, &["--bcrypt-cost=4"]);
-    enable_auth(&source.members[0]);
-    let file = source.path().join("snapshot").display().to_string();
-    let endpoint = format!("--endpoints={}", source.members[0].endpoint());
-    let saved = run_varvectl(&[&endpoint, "--user=root:pw", "snapshot", "save", &file]);
-    assert_eq!(saved.2, Some(0), "{saved:?}");
+    let (source, file) = snapshot_with_auth();
     let key = key_in(&file);
     assert!(!signs_tokens(&key, &source.members[0]));
     let cluster = source.restore_another(&file);

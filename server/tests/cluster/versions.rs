@@ -210,14 +210,20 @@ fn a_new_cluster_has_the_newest_version_once_authentication_is_enabled() {
     assert!(has_version(&cluster.members[0], 8));
 }
 
-#[test]
-fn a_restored_cluster_has_the_newest_version_once_it_issues_a_token() {
+/// Returns a cluster of one with authentication, and the path of its snapshot.
+pub(super) fn snapshot_with_auth() -> (Cluster, String) {
     let source = Cluster::start(1, &["--bcrypt-cost=4"]);
     enable_auth(&source.members[0]);
     let file = source.path().join("snapshot").display().to_string();
     let endpoint = format!("--endpoints={}", source.members[0].endpoint());
     let saved = run_varvectl(&[&endpoint, "--user=root:pw", "snapshot", "save", &file]);
     assert_eq!(saved.2, Some(0), "{saved:?}");
+    (source, file)
+}
+
+#[test]
+fn a_restored_cluster_has_the_newest_version_once_it_issues_a_token() {
+    let (source, file) = snapshot_with_auth();
 
     let mut cluster = source.prepare_another(3, &[]);
     let _third = TcpListener::bind(("127.0.0.1", cluster.members[2].peer_port)).unwrap();
