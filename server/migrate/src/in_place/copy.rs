@@ -10,7 +10,7 @@ use varve_raft::layout::LOCK_FILE;
 use varve_raft::{Config, open_store_to_restore};
 use varve_types::{Command, CompactionRequest};
 
-use super::directory::{EtcdDir, SealState, remove};
+use super::directory::{CopyLock, EtcdDir, SealState, remove};
 use super::record::{self, MoveRecord, Seal};
 use crate::bbolt::Database;
 use crate::error::{MigrateError, Result, damaged, io_failed, refuse};
@@ -33,7 +33,7 @@ pub struct LiveCopy {
     record: MoveRecord,
     /// Bytes of keys and values since the last checkpoint.
     unsaved: usize,
-    _lock: File,
+    _lock: CopyLock,
 }
 
 /// The state of etcd while a fence blocks its writes, apart from keys and users.
@@ -88,7 +88,7 @@ impl LiveCopy {
         dir: &EtcdDir,
         engine: &'static str,
         database: &Database,
-        lock: File,
+        lock: CopyLock,
         may_go_on: &dyn Fn() -> Result<()>,
     ) -> Result<(Self, Vec<String>)> {
         if engine == varve_engine::backend::memory::NAME {
@@ -320,7 +320,7 @@ fn checksum(part: &impl serde::Serialize) -> u32 {
 }
 
 /// Empties the directory of the copy, and returns its lock.
-pub(super) fn clear(dir: &EtcdDir) -> Result<File> {
+pub(super) fn clear(dir: &EtcdDir) -> Result<CopyLock> {
     let lock = dir.lock_copy()?;
     let copy = dir.copy();
     let failed = io_failed("empty", &copy);

@@ -168,7 +168,7 @@ impl EtcdDir {
     }
 
     /// Creates the directory of the copy if it is missing, and locks it.
-    pub(super) fn lock_copy(&self) -> Result<File> {
+    pub(super) fn lock_copy(&self) -> Result<CopyLock> {
         let dir = self.copy();
         create_dirs(&dir).map_err(io_failed("create", &dir))?;
         let path = dir.join(LOCK_FILE);
@@ -179,13 +179,24 @@ impl EtcdDir {
             .open(&path);
         let file = opened.map_err(io_failed("open", &path))?;
         match file.try_lock() {
-            Ok(()) => Ok(file),
+            Ok(()) => Ok(CopyLock(file)),
             Err(TryLockError::WouldBlock) => {
                 let dir = dir.display();
                 refuse!("{dir} is in use: wait for `varve-etcd move copy` on this host, or stop it")
             }
             Err(TryLockError::Error(source)) => Err(io_failed("lock", &path)(source)),
         }
+    }
+}
+
+/// The lock on the directory of the copy.
+pub(super) struct CopyLock(File);
+
+impl Drop for CopyLock {
+    /// Closing the file is not enough: a child that another thread is starting shares the lock.
+    fn drop(&mut self) {
+        // Unlocking a locked file cannot fail.
+        let _ = self.0.unlock();
     }
 }
 
