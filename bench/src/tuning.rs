@@ -423,3 +423,6 @@ pub(crate) const SOAK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The thread count of a member above which a soak test fails. The limit does not scale with the core
 /// count, so a healthy member may exceed it on more than 16 cores.
 pub(crate) const SOAK_THREADS_MAX: usize = 100;
+
+/// `failover` reopens its n-th watch n times this long after the stream has broken.
+pub(crate) const WATCH_REOPEN_STEP: Duration = Duration::from_micros(300);

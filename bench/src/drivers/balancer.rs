@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::client::{ResponseFuture, SendRequest};
+use http::Response;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -27,6 +28,9 @@ use crate::tuning::{
     CONNECT_TIMEOUT, FAILOVER_CALL_TIMEOUT, GRPC_CALL_TIMEOUT, GRPC_RETRY_BACKOFF,
     RECONNECT_BACKOFF,
 };
+
+/// The metadata of etcd's Go client. It tells Varve that the client resumes a watch that is closed.
+const GO_CLIENT: (&str, &str) = ("client-api-version", "3.5");
 
 /// For each endpoint, its connection if that connection is ready for calls.
 type ReadyConnections = Vec<Option<SendRequest<Bytes>>>;
@@ -122,15 +126,17 @@ impl Balancer {
             loop {
                 let (index, send) = self.pick().await;
                 member = Some(index);
-                let left = deadline.map(|_| due - Instant::now());
-                let answer = match self.start(index, send, path, message.clone(), left) {
-                    Ok(response) => match response.await {
-                        Err(error) if is_refused(&error) && take(&mut may_repeat) => continue,
-                        Err(error) => Err(etcd::broken(error)),
-                        Ok(head) => etcd::receive_rest(head).await,
-                    },
-                    Err(why) => Err(CallError::Broken(why)),
-                };
+                let left = deadline.map(|_| format!("{}m", (due - Instant::now()).as_millis()));
+                let timeout = left.as_deref().map(|left| ("grpc-timeout", left));
+                let answer =
+                    match self.start(index, send, path, message.clone(), timeout.as_slice()) {
+                        Ok(response) => match response.await {
+                            Err(error) if is_refused(&error) && take(&mut may_repeat) => continue,
+                            Err(error) => Err(etcd::broken(error)),
+                            Ok(head) => etcd::receive_rest(head).await,
+                        },
+                        Err(why) => Err(CallError::Broken(why)),
+                    };
                 match answer {
                     Err(CallError::Broken(_)) if self.repeats == Repeats::Broken => {
                         sleep(GRPC_RETRY_BACKOFF).await;
@@ -147,12 +153,24 @@ impl Balancer {
     /// Starts a streaming call with one message and no deadline. Returns the response stream, or
     /// `None` if the call fails and the retry policy does not repeat it.
     pub(crate) async fn stream(&self, path: &str, message: Bytes) -> Option<RecvStream> {
+        let response = self.stream_with(&[], path, message).await?;
+        Some(response.into_body())
+    }
+
+    /// Like [`Balancer::stream`], but sends `metadata`, and returns the response with its headers.
+    pub(crate) async fn stream_with(
+        &self,
+        metadata: &[(&'static str, &str)],
+        path: &str,
+        message: Bytes,
+    ) -> Option<Response<RecvStream>> {
+        let metadata = [metadata, &[GO_CLIENT]].concat();
         loop {
             let (index, send) = self.pick().await;
-            if let Ok(response) = self.start(index, send, path, message.clone(), None)
-                && let Ok(head) = response.await
+            if let Ok(response) = self.start(index, send, path, message.clone(), &metadata)
+                && let Ok(response) = response.await
             {
-                return Some(head.into_body());
+                return Some(response);
             } else if self.repeats != Repeats::Broken {
                 return None;
             }
@@ -166,13 +184,12 @@ impl Balancer {
         mut send: SendRequest<Bytes>,
         path: &str,
         message: Bytes,
-        time_left: Option<Duration>,
+        metadata: &[(&'static str, &str)],
     ) -> std::result::Result<ResponseFuture, String> {
         let mut head = etcd::request(authority(&self.endpoints[index]), path)?;
-        if let Some(left) = time_left {
-            let value = format!("{}m", left.as_millis()).parse();
-            head.headers_mut()
-                .insert("grpc-timeout", value.expect("digits are valid in a header"));
+        for (name, value) in metadata {
+            let value = value.parse().expect("metadata is valid in a header");
+            head.headers_mut().insert(*name, value);
         }
         etcd::start(&mut send, &head, message)
     }

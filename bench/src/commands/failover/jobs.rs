@@ -1,6 +1,7 @@
 //! The failover scenarios (*jobs*): each starts a load, injects its fault, and computes its results
 //! from the clients' calls.
 
+use std::cell::Cell;
 use std::ops::Range;
 use std::time::Instant;
 
@@ -8,11 +9,11 @@ use futures_util::FutureExt;
 use tokio::time::sleep;
 use varve_harness::{Error, Result};
 
-use super::FailoverArgs;
 use super::outcome::{FailoverJob, FailoverOutcome, LeaderLoss};
 use super::traffic::{TimedCall, Traffic, longest_pause, millis, p50_millis};
 use super::trial::{FailoverTrial, MEMBERS};
 use super::watcher::TimedWatcher;
+use super::{FailoverArgs, leader_watches};
 use crate::drivers::balancer::Repeats;
 use crate::drivers::system::Program;
 use crate::tuning::{
@@ -53,6 +54,7 @@ pub(super) async fn measure(
 async fn lose_leader(mut trial: FailoverTrial, outcome: &mut FailoverOutcome) -> Result<()> {
     let traffic = Traffic::default();
     let client = trial.client(&MEMBERS).await?;
+    let watching = trial.client(&MEMBERS).await?;
     let script = async {
         trial.await_fault_time().await?;
         let lost = Instant::now();
@@ -70,8 +72,12 @@ async fn lose_leader(mut trial: FailoverTrial, outcome: &mut FailoverOutcome) ->
         sleep(LOAD_AFTER_ELECTION).await;
         Ok::<_, Error>(lost..Instant::now())
     };
-    let (puts, span) = open_loop(FAILOVER_PUT_INTERVAL, || traffic.put(&client), script).await;
-    let loss = LeaderLoss::new(&puts, trial.leader, &span?);
+    let ended_watches = Cell::new(0);
+    let (puts, span) = tokio::select! {
+        ended = open_loop(FAILOVER_PUT_INTERVAL, || traffic.put(&client), script) => ended,
+        never = leader_watches::run(&watching, &ended_watches) => match never {},
+    };
+    let loss = LeaderLoss::new(&puts, trial.leader, &span?, ended_watches.get());
     outcome.losses.push(loss);
     let followers = trial.followers;
     trial.finish(&followers, &traffic, outcome).await

@@ -1,10 +1,11 @@
 //! The command `failover`: measures how a fault in a three-member cluster affects its clients.
 //!
 //! [`jobs`] has the fault scenarios, and a [`trial`] is the cluster of one run. [`traffic`] sends
-//! calls through a balancer and checks their answers. [`watcher`] records when watch events arrive.
-//! [`outcome`] makes the table and the plots.
+//! calls through a balancer and checks their answers. [`watcher`] records when watch events arrive,
+//! and [`leader_watches`] counts watches that end. [`outcome`] makes the table and the plots.
 
 mod jobs;
+mod leader_watches;
 mod outcome;
 pub(super) mod traffic;
 mod trial;

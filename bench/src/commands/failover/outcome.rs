@@ -8,6 +8,7 @@ use clap::ValueEnum;
 use itertools::Itertools;
 use serde::Serialize;
 
+use super::leader_watches::WATCHES;
 use super::traffic::{TimedCall, longest_pause, millis};
 use crate::drivers::system::{Program, TargetKind};
 use crate::output::statistics::median;
@@ -66,6 +67,7 @@ pub(super) struct FailoverOutcome {
 pub(super) struct LeaderLoss {
     gap_ms: f64,
     failed_at_others: usize,
+    ended_watches: usize,
     puts: Vec<PlottedPut>,
 }
 
@@ -80,7 +82,12 @@ struct PlottedPut {
 
 impl LeaderLoss {
     /// Summarizes the puts of one run. `span` lasts from the fault to the end of the load.
-    pub(super) fn new(puts: &[TimedCall], leader: usize, span: &Range<Instant>) -> Self {
+    pub(super) fn new(
+        puts: &[TimedCall],
+        leader: usize,
+        span: &Range<Instant>,
+        ended_watches: usize,
+    ) -> Self {
         let plotted = puts.iter().map(|put| {
             let after = put.began.saturating_duration_since(span.start);
             let before = span.start.saturating_duration_since(put.began);
@@ -95,6 +102,7 @@ impl LeaderLoss {
         Self {
             gap_ms: millis(longest_pause(puts, span)),
             failed_at_others: failed.filter(|put| put.member != Some(leader)).count(),
+            ended_watches,
             puts: plotted.collect(),
         }
     }
@@ -129,6 +137,9 @@ impl FailoverOutcome {
         );
         let failed = failed.unwrap_or(0) as f64;
         self.add("failed puts at the others, worst run", failed);
+        let ended = self.losses.iter().map(|loss| loss.ended_watches).max();
+        let name = format!("ended watches of {WATCHES}, worst run");
+        self.add(&name, ended.unwrap_or(0) as f64);
     }
 
     pub(super) fn summary(&self) -> String {
@@ -269,7 +280,7 @@ mod tests {
                 .then(String::new),
         };
         let puts: Vec<_> = (0..300).map(put).collect();
-        LeaderLoss::new(&puts, 0, &(at(1000)..at(3000)))
+        LeaderLoss::new(&puts, 0, &(at(1000)..at(3000)), outage as usize / 100)
     }
 
     #[test]
@@ -286,7 +297,7 @@ mod tests {
         let cells: Vec<_> = rows.iter().map(|row| row[2..].join("|")).collect();
         assert_eq!(
             cells,
-            ["etcd|varve-etcd", "1,210|", "310|", "80|", "|never"]
+            ["etcd|varve-etcd", "1,210|", "310|", "80|", "12|", "|never"]
         );
         let csv = plot(&outcomes[..1], "").csv();
         assert_eq!(csv.matches(",true\n").count(), 30);

@@ -113,6 +113,7 @@ impl Bystander {
         }
         let kind = match self.role {
             Role::KeepAlive => HarmKind::KeepAliveExited,
+            Role::QuietWatch | Role::BusyWatch => HarmKind::WatchEnded,
             _ => HarmKind::ClientExited,
         };
         loop {

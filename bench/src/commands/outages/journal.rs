@@ -22,6 +22,8 @@ const WORSE_SECONDS: f64 = 0.2;
 #[serde(rename_all = "kebab-case")]
 pub(super) enum HarmKind {
     ClientExited,
+    /// `etcdctl watch`, which requires a leader, has exited.
+    WatchEnded,
     /// Go's client abandons a lease after one TTL without a keep-alive reply.
     KeepAliveExited,
     LeaseLost,
@@ -46,8 +48,9 @@ pub(super) enum HarmKind {
 }
 
 /// The kinds of disruption that the result table counts, each with the label of its row.
-const COUNTED_ROWS: [(HarmKind, &str); 15] = [
+const COUNTED_ROWS: [(HarmKind, &str); 16] = [
     (HarmKind::ClientExited, "clients that exited"),
+    (HarmKind::WatchEnded, "watches that ended"),
     (HarmKind::KeepAliveExited, "keep-alives that gave up"),
     (HarmKind::LeaseLost, "leases lost"),
     (HarmKind::BoundLeaseLost, "leases lost at one member"),

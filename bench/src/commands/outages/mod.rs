@@ -308,7 +308,7 @@ mod tests {
         assert_eq!(list(&run["faults"]).len(), args.faults.len());
         let is_expected = |harm: &&Value| match text(&harm["kind"]) {
             // `etcdctl watch` requires a leader, so etcd cancels its watch too.
-            "client-exited" => text(&harm["detail"]).contains("canceled (etcdserver: no leader)"),
+            "watch-ended" => text(&harm["detail"]).contains("canceled (etcdserver: no leader)"),
             "keep-alive-exited" | "leader-changed" | "writes-paused" => true,
             // A probe has a deadline, so its failure depends on the machine's speed.
             "probe-failed" => true,
