@@ -279,8 +279,9 @@ pub(crate) const CONNECTION_LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// operations, so it can be exceeded.
 pub(crate) const POLL_TIME_SLICE: Duration = Duration::from_millis(1);
 
-/// How long a client may take to send the head of its request, and then the body. An idle
-/// connection is closed after the same time.
+/// How long a client may take to send the head of its request, and each further part of the body. While
+/// memory is scarce, it must send the whole body in that time. An idle connection is closed after the same
+/// time.
 pub(crate) const HTTP_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Idle timeout of an HTTP connection on the client port, which also limits the wait for request headers. It
@@ -361,6 +362,11 @@ pub(crate) const LOCK_LEADER_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval at which a stalled member cancels all its watches, so that their clients move to another member.
 pub(crate) const DISMISSAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a stalled or isolated member keeps the watches whose clients may not resume them. With the
+/// 1.5 s that it needs to notice an isolation, this stays below the 5 s for which the other members keep
+/// compacted history.
+pub(crate) const SHORT_OUTAGE: Duration = Duration::from_secs(3);
 
 /// Interval at which a member that cannot serve, and is holding back its error reply to an HTTP
 /// request, checks whether it has recovered or other members can serve.

@@ -386,6 +386,11 @@ impl NodeHandle {
         self.shared.is_stuck()
     }
 
+    /// Returns for how long this member has known no leader. That is zero while it knows one.
+    pub fn leaderless_for(&self) -> Duration {
+        self.shared.leaderless_for()
+    }
+
     /// Returns whether this member is isolated from its cluster.
     pub fn is_isolated(&self) -> bool {
         self.shared.metrics.is_isolated.load(Ordering::Relaxed)

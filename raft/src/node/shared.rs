@@ -102,6 +102,8 @@ pub(crate) struct Shared {
     /// A description of the first corruption that was found in this member's files.
     damage: OnceLock<String>,
     status: SharedStatus,
+    /// When this member last lost its leader, or else when it started.
+    leader_lost_at: Mutex<Instant>,
 }
 
 /// The newest [`ReplicaStatus`], field by field.
@@ -164,6 +166,7 @@ impl Shared {
             failure: OnceLock::new(),
             damage: OnceLock::new(),
             status: SharedStatus::default(),
+            leader_lost_at: Mutex::new(Instant::now()),
         }
     }
 
@@ -261,6 +264,9 @@ impl Shared {
         };
         let before = observed();
         set(&own.term, status.term);
+        if status.leader == 0 && self.leader() != 0 {
+            *self.leader_lost_at.lock() = Instant::now();
+        }
         set(&own.leader, status.leader);
         set(&own.last_index, status.last_index);
         flag(&own.is_learner, status.is_learner);
@@ -359,6 +365,16 @@ impl Shared {
     pub(crate) fn is_stuck(&self) -> bool {
         (self.is_disk_stuck() || self.is_store_stuck())
             && self.membership.load().voters().count() > 1
+    }
+
+    pub(crate) fn leaderless_for(&self) -> Duration {
+        if self.is_stopped.load(Ordering::Relaxed) {
+            Duration::MAX
+        } else if self.leader() == 0 {
+            self.leader_lost_at.lock().elapsed()
+        } else {
+            Duration::ZERO
+        }
     }
 
     pub(crate) fn refuses_requests(&self) -> bool {

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
-use http::{HeaderMap, HeaderValue, Request};
+use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep_until, timeout};
 use varve::api::{self, Credentials, Failure, code};
@@ -19,12 +19,15 @@ use varve_etcd_api::RangeRequest;
 use varve_types::ApiError;
 
 use crate::context::CallContext;
+use crate::finish::FiniteCall;
 use crate::methods::{self, EncodedReply, Route, UnreadCall};
 use crate::replies::{GRPC, Replies};
 use crate::requests::{CALL_BYTES, CallReceiver};
 use crate::returns::CallPrint;
 use crate::tuning::{FIRST_CALLS_PERIOD, READ_RETRY_DIVISOR};
 use crate::write_table::{BegunWrite, WriteTable};
+
+const API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
 /// Returns whether a request is a gRPC call.
 pub(crate) fn is_grpc(request: &Request<RecvStream>) -> bool {
@@ -43,6 +46,8 @@ pub(crate) struct CallMetadata<'l> {
     /// untrusted origin.
     pub(crate) user: Option<&'l str>,
     pub(crate) needs_leader: bool,
+    /// Whether the call comes from etcd's Go client, the only one that sends its API version.
+    is_go_client: bool,
 }
 
 impl<'l> CallMetadata<'l> {
@@ -54,6 +59,7 @@ impl<'l> CallMetadata<'l> {
             credentials: token.map_or(Credentials::None, |it| Credentials::parse(it.as_bytes())),
             user: link.peer.user(&link.service.http.cors, headers),
             needs_leader: needs_leader(headers),
+            is_go_client: headers.contains_key(API_VERSION),
         }
     }
 }
@@ -78,7 +84,7 @@ impl Caller {
     /// Adjusts the code and message of an error, so that etcd's client retries or gives up
     /// correctly.
     fn understood(self, mut failure: Failure) -> Failure {
-        let is = |error| is_error(&failure, error);
+        let is = |error| failure.is(error);
         let wants_to_know = self.needs_leader && is(ApiError::NoLeader);
         if self.is_login && failure.code == code::UNAVAILABLE && !wants_to_know {
             // Change the message. etcd's client logs in before each stream, and abandons its
@@ -102,13 +108,8 @@ impl Caller {
     }
 }
 
-/// Returns whether a failure is this error, with or without an explanation.
-fn is_error(failure: &Failure, error: ApiError) -> bool {
-    failure.message.starts_with(&error.to_string())
-}
-
 fn lacks_leader(outcome: &Result<(), Failure>) -> bool {
-    matches!(outcome, Err(failure) if is_error(failure, ApiError::NoLeader))
+    matches!(outcome, Err(failure) if failure.is(ApiError::NoLeader))
 }
 
 /// A gRPC call whose final status has not been sent yet.
@@ -121,6 +122,7 @@ pub(crate) struct OpenCall {
     pub(crate) counted: Option<Call>,
     pub(crate) deadline: Option<Instant>,
     pub(crate) replies: Replies,
+    _finite: Option<FiniteCall>,
 }
 
 /// Starts a call. Returns a future that completes it, or `None` if the call has already finished or
@@ -157,7 +159,7 @@ pub(crate) fn answer<'l>(
         caller: Caller {
             is_stream: route.is_endless(),
             is_login: route.method() == Some(Method::Authenticate),
-            is_recent: headers.get("client-api-version").is_some_and(is_recent),
+            is_recent: headers.get(API_VERSION).is_some_and(is_recent),
             needs_leader: metadata.needs_leader,
         },
         counted: route
@@ -165,6 +167,7 @@ pub(crate) fn answer<'l>(
             .map(|method| Call::begin(&link.service.metrics, method)),
         deadline: time.and_then(|time| Instant::now().checked_add(time)),
         replies,
+        _finite: route.is_finite().then(|| link.finite_calls.begin()),
     };
     let mut incoming = match CallReceiver::new(link, request.into_body(), route.method(), encoding)
     {
@@ -357,6 +360,7 @@ async fn open<'c>(
     let mut gate = link.session.gate(kind, credentials, metadata.user).await?;
     gate.gives_up = gives_up.clone();
     gate.needs_leader = metadata.needs_leader;
+    gate.resumes_watches = metadata.is_go_client;
     let asked = Box::new(UnreadCall {
         link,
         call,

@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::{BoxFuture, Either, FusedFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use h2::server::Builder;
@@ -24,6 +24,7 @@ use varve::service::Service;
 
 use crate::authority::AnyAuthority;
 use crate::context::CallContext;
+use crate::finish::StopDelay;
 use crate::flow::{CALL_WINDOW_BYTES, CONNECTION_WINDOW_BYTES};
 use crate::output::SocketWriter;
 use crate::requests::CALL_BYTES;
@@ -64,6 +65,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
     let mut calls = FuturesUnordered::new();
     let mut table = WriteTable::default();
     let mut is_open = false;
+    let mut delay = StopDelay::default();
     let turns = poll_fn(|context| {
         is_open |= is_ready.poll_unpin(context).is_ready();
         if leaves.poll_unpin(context).is_ready() {
@@ -91,6 +93,9 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
         loop {
             while let Poll::Ready(Some(())) = calls.poll_next_unpin(context) {}
             let running = calls.len();
+            if leaves.is_terminated() {
+                delay.update(service, &link.finite_calls, running > 0);
+            }
             for batch in link.session.take_batches() {
                 calls.push(Either::Right(batch as BoxFuture<'_, ()>));
             }
@@ -133,7 +138,12 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
     // loses the last replies.
     drop((calls, table, connection));
     if is_open {
-        let _ = timeout(CONNECTION_LINGER_TIMEOUT, copy(&mut input, &mut sink())).await;
+        let patience = if delay.is_claimed() {
+            service.request_timeout()
+        } else {
+            CONNECTION_LINGER_TIMEOUT
+        };
+        let _ = timeout(patience, copy(&mut input, &mut sink())).await;
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use varve::api::Peer;
 use varve::service::{Service, Session};
 
+use crate::finish::FiniteCalls;
 use crate::flow::LongWrites;
 use crate::turn_away::TurnAway;
 
@@ -17,6 +18,7 @@ pub(crate) struct CallContext {
     pub(crate) is_plain: bool,
     pub(crate) turn_away: TurnAway,
     pub(crate) long_writes: Arc<LongWrites>,
+    pub(crate) finite_calls: FiniteCalls,
 }
 
 impl CallContext {
@@ -31,6 +33,7 @@ impl CallContext {
             session: Session::new(service, &peer),
             turn_away: TurnAway::new(&peer.address),
             long_writes: LongWrites::new(service),
+            finite_calls: FiniteCalls::default(),
             peer,
             serves_http,
             is_plain,

@@ -3,14 +3,20 @@
 //! The others stay in their client, except for one window each. The connection's window grows by
 //! those bytes, so that short calls pass. Only writes of the same connection wait for each other.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use bytes::Buf;
 use h2::server::Connection;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
 use varve::service::Service;
+
+use crate::tuning::MIN_TURN_WAIT;
 
 /// The bytes that a client may send ahead on one call. A longer write is *long*.
 pub(crate) const CALL_WINDOW_BYTES: u32 = 256 << 10;
@@ -29,16 +35,38 @@ pub(crate) struct LongWrites {
     paused: AtomicU32,
     /// The number of paused calls for which the window has room.
     fitted: AtomicU32,
+    uploads: Mutex<UploadClock>,
+}
+
+/// Measures the time in which at least one long write in progress was still arriving.
+#[derive(Default)]
+struct UploadClock {
+    /// The number of writes that are arriving, and since when there has been one.
+    running: Option<(usize, Instant)>,
+    earlier: Duration,
+}
+
+impl UploadClock {
+    fn read(&self) -> Duration {
+        self.earlier
+            + self
+                .running
+                .map_or(Duration::ZERO, |(_, since)| since.elapsed())
+    }
 }
 
 impl LongWrites {
     pub(crate) fn new(service: &Service) -> Arc<Self> {
-        let most_bytes = MAX_RUNNING_BYTES.min(service.memory.usage().1 / RUNNING_DIVISOR);
+        Self::of_bytes(MAX_RUNNING_BYTES.min(service.memory.usage().1 / RUNNING_DIVISOR))
+    }
+
+    fn of_bytes(most_bytes: usize) -> Arc<Self> {
         Arc::new(Self {
             running: Arc::new(Semaphore::new(most_bytes)),
             most_bytes,
             paused: AtomicU32::new(0),
             fitted: AtomicU32::new(0),
+            uploads: Mutex::default(),
         })
     }
 
@@ -48,11 +76,33 @@ impl LongWrites {
     }
 
     /// Waits until a write of this length may be read. It is in progress until the permit is dropped.
-    pub(crate) async fn turn(&self, length: usize) -> Option<OwnedSemaphorePermit> {
+    /// Returns `None` once the write has waited for the node for `limit`. The time in which earlier writes
+    /// are still arriving does not count, because it is the client's link that delays them.
+    pub(crate) async fn turn(
+        &self,
+        length: usize,
+        limit: Duration,
+    ) -> Option<OwnedSemaphorePermit> {
         let _pause = Pause::begin(&self.paused);
         let bytes = length.min(self.most_bytes) as u32;
-        let running = Arc::clone(&self.running);
-        running.acquire_many_owned(bytes).await.ok()
+        let mut turn = pin!(Arc::clone(&self.running).acquire_many_owned(bytes));
+        let began = Instant::now();
+        let uploaded_before = self.uploads.lock().read();
+        loop {
+            let excused = self.uploads.lock().read() - uploaded_before;
+            let left = (limit + excused).checked_sub(began.elapsed())?;
+            if let Ok(permit) = timeout(left.max(MIN_TURN_WAIT), &mut turn).await {
+                return permit.ok();
+            }
+        }
+    }
+
+    /// Counts a write in progress as arriving, until the returned value is dropped.
+    pub(crate) fn upload(self: &Arc<Self>) -> Upload {
+        let mut clock = self.uploads.lock();
+        let (count, _) = clock.running.get_or_insert_with(|| (0, Instant::now()));
+        *count += 1;
+        Upload(Arc::clone(self))
     }
 
     /// Gives the connection the window that it needs now.
@@ -70,6 +120,22 @@ impl LongWrites {
     }
 }
 
+/// A long write whose bytes are arriving.
+pub(crate) struct Upload(Arc<LongWrites>);
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        let mut clock = self.0.uploads.lock();
+        clock.running = match clock.running {
+            Some((count @ 2.., since)) => Some((count - 1, since)),
+            _ => {
+                clock.earlier = clock.read();
+                None
+            }
+        };
+    }
+}
+
 /// Counts a call as paused until it is dropped.
 struct Pause<'a>(&'a AtomicU32);
 
@@ -83,5 +149,28 @@ impl<'a> Pause<'a> {
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_paused_write_times_out_by_the_time_in_which_no_earlier_one_was_arriving() {
+        let writes = LongWrites::of_bytes(10);
+        let limit = Duration::from_secs(7);
+        let _never_answered = writes.turn(10, limit).await.unwrap();
+        let began = Instant::now();
+        let upload = writes.upload();
+        let slow_link = async {
+            sleep(Duration::from_secs(30)).await;
+            drop(upload);
+        };
+        let (turn, ()) = tokio::join!(writes.turn(1, limit), slow_link);
+        assert!(turn.is_none());
+        assert_eq!(began.elapsed().as_secs(), 37);
     }
 }

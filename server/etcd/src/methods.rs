@@ -67,6 +67,11 @@ impl Route {
             Self::Etcd(Watch | LeaseKeepAlive | Observe) | Self::HealthWatch
         )
     }
+
+    /// Returns whether a call finishes by itself, whatever other clients do.
+    pub(crate) fn is_finite(self) -> bool {
+        !self.is_endless() && !matches!(self, Self::Etcd(Method::Lock | Method::Campaign))
+    }
 }
 
 /// The encoded reply of a method.

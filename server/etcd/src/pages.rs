@@ -31,6 +31,8 @@ pub(crate) async fn answer(
     let Ok(_charge) = link.session.account.charge(REQUEST_BYTES) else {
         return replies.reset(Reason::REFUSED_STREAM);
     };
+    let is_finite = !varve::http::waits(request.uri());
+    let _finite = is_finite.then(|| link.finite_calls.begin());
     if run(link, request, &mut replies).await.is_err() {
         // Reset the stream, so that the client cannot mistake a partial body for a complete one.
         replies.reset(Reason::INTERNAL_ERROR);

@@ -143,10 +143,13 @@ impl CallReceiver {
             return Err(Failure::new(code::RESOURCE_EXHAUSTED, text));
         }
         let is_write = matches!(self.method, Some(Method::Put | Method::Txn));
-        if is_write && length > CALL_WINDOW_BYTES as usize {
+        let mut bytes = if is_write && length > CALL_WINDOW_BYTES as usize {
             Box::pin(self.await_turn(length)).await?;
-        }
-        let mut bytes = self.take(length).await?;
+            let _upload = self.long_writes.upload();
+            self.take(length).await?
+        } else {
+            self.take(length).await?
+        };
         if is_compressed {
             bytes = self.inflate(&bytes, most)?;
         }
@@ -156,7 +159,8 @@ impl CallReceiver {
         message.map(Some).map_err(|why| self.malformed(&why))
     }
 
-    /// Leaves a long write unread until its turn. Fails after the request timeout.
+    /// Leaves a long write unread until its turn. Fails if the node has kept it waiting for the
+    /// request timeout.
     async fn await_turn(&mut self, length: usize) -> Result<(), ApiError> {
         // The last quarter of the memory is for running writes and for other requests.
         let (used, limit) = self.service.memory.usage();
@@ -165,11 +169,10 @@ impl CallReceiver {
         }
         self.charge
             .cover(CALL_BYTES + self.unread.len() + CALL_WINDOW_BYTES as usize)?;
-        let turn = timeout(
-            self.service.request_timeout(),
-            self.long_writes.turn(length),
-        );
-        self.turn = turn.await.or(Err(ApiError::TooManyRequests))?;
+        let turn = self
+            .long_writes
+            .turn(length, self.service.request_timeout());
+        self.turn = Some(turn.await.ok_or(ApiError::TooManyRequests)?);
         self.charge.cover(CALL_BYTES)
     }
 
@@ -201,11 +204,14 @@ impl CallReceiver {
         }
         let mut joined = Vec::new();
         while joined.len() < count {
-            if !Box::pin(timeout(MESSAGE_STALL_TIMEOUT, self.fill()))
-                .await
-                .unwrap_or(Ok(false))?
-            {
-                return Err(self.malformed("the message is incomplete"));
+            match Box::pin(timeout(MESSAGE_STALL_TIMEOUT, self.fill())).await {
+                Ok(Ok(true)) => {}
+                Ok(Ok(false)) => return Err(self.malformed("the message is incomplete")),
+                Ok(Err(failure)) => return Err(failure),
+                Err(_) if self.service.memory.is_scarce() => {
+                    return Err(ApiError::TooManyRequests.into());
+                }
+                Err(_) => continue,
             }
             let part = self.unread.len().min(count - joined.len());
             self.cover(joined.len() + part)?;

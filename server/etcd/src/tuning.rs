@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
-/// Timeout for the next bytes of a partly received gRPC message.
+/// Timeout for the next bytes of a partly received gRPC message. It applies only while memory is scarce,
+/// because a slow link may be busy with the client's other calls.
 pub(crate) const MESSAGE_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The shortest interval at which a paused write checks whether it has waited for too long.
+pub(crate) const MIN_TURN_WAIT: Duration = Duration::from_millis(100);
 
 /// How long a client gets to close the connection after the node has closed its side.
 pub(crate) const CONNECTION_LINGER_TIMEOUT: Duration = Duration::from_millis(500);

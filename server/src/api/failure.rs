@@ -32,6 +32,11 @@ impl Failure {
         Self { code, message }
     }
 
+    /// Returns whether this failure is `error`, with or without an explanation.
+    pub fn is(&self, error: ApiError) -> bool {
+        self.message.starts_with(&error.to_string())
+    }
+
     /// Returns the error for a reply that does not fit into the client memory budget.
     pub fn no_room(is_write: bool) -> Self {
         if is_write {

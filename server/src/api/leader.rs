@@ -11,25 +11,25 @@ use crate::tuning::STREAM_DRAIN_PERIOD;
 /// are closed, as in etcd.
 const MAX_LEADERLESS_ELECTIONS: u32 = 3;
 
-/// Fails if this member knows no leader.
+/// Fails if this member has known no leader for an election timeout. Until then a call proceeds,
+/// and waits for the election if it must.
 pub fn require_leader(service: &Service) -> Result<(), Failure> {
-    match service.node.status().leader {
-        0 => Err(ApiError::NoLeader.into()),
-        _ => Ok(()),
+    if service.lacks_leader() {
+        return Err(ApiError::NoLeader.into());
     }
+    Ok(())
 }
 
-/// Returns the error with which a stalled or isolated member closes a watch stream:
-/// `leader changed` at first, and `no leader` later. Clients that set `hasleader` abandon their
-/// watches after `no leader`, so they must not get that error earlier than they would from etcd.
-/// etcd notices the loss of its leader up to one election timeout later than this member.
-pub(super) fn dismissal(service: &Service) -> ApiError {
-    if service.lifecycle.dismissals.stalled_for()
-        < (MAX_LEADERLESS_ELECTIONS + 1) * service.cluster.election_timeout
-    {
-        return ApiError::LeaderChanged;
+/// Returns the error with which a stalled or isolated member closes a watch stream. Clients resume
+/// after `leader changed`, and abandon their watches after `no leader`. So only a client that requires a
+/// leader gets the latter, and no earlier than it would from etcd.
+pub(super) fn dismissal(service: &Service, needs_leader: bool) -> ApiError {
+    // etcd notices the loss of its leader up to one election timeout later than this member.
+    let limit = (MAX_LEADERLESS_ELECTIONS + 1) * service.cluster.election_timeout;
+    if needs_leader && service.lifecycle.dismissals.stalled_for() >= limit {
+        return ApiError::NoLeader;
     }
-    ApiError::NoLeader
+    ApiError::LeaderChanged
 }
 
 /// Returns whether this member is redirecting its clients to other members, but not for long enough
@@ -39,7 +39,7 @@ pub fn is_briefly_away(service: &Service) -> bool {
     // A recent redirect counts too, because the peer connections may have recovered while the
     // election is still running.
     let is_away = service.sends_clients_away() || service.lifecycle.dismissals.is_recent();
-    is_away && dismissal(service) == ApiError::LeaderChanged
+    is_away && dismissal(service, true) == ApiError::LeaderChanged
 }
 
 /// Waits until this member tells its clients to use other members, and pending replies have had
@@ -53,10 +53,9 @@ pub async fn member_left(service: &Service) -> Failure {
 
 /// Waits until this member has had no leader for longer than an election takes.
 pub async fn leader_lost(service: &Service) -> Failure {
-    let mut missed = 0;
-    while missed < MAX_LEADERLESS_ELECTIONS {
-        tokio::time::sleep(service.cluster.election_timeout).await;
-        missed = require_leader(service).map_or(missed + 1, |()| 0);
+    let limit = MAX_LEADERLESS_ELECTIONS * service.cluster.election_timeout;
+    while let Some(left) = limit.checked_sub(service.node.leaderless_for()) {
+        tokio::time::sleep(left).await;
     }
     ApiError::NoLeader.into()
 }

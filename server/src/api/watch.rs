@@ -29,7 +29,7 @@ use super::leader::{dismissal, leader_lost};
 use super::{Failure, Out, Requests, code};
 use crate::history::watch::{QuietReport, Subscriber};
 use crate::memory::Charge;
-use crate::service::{Gate, Guarded, Service, WatchCursor};
+use crate::service::{Gate, Guarded, Resumption, Service, WatchCursor};
 use crate::telemetry::metrics::{CODES, Kind, Kinds, add, subtract};
 
 /// Soft size limit in bytes of a watch response, which is split only between revisions. Many clients refuse
@@ -72,6 +72,7 @@ pub async fn watch(
         ready: Arc::default(),
         next_id: 0,
         proven: None,
+        needs_leader: gate.needs_leader,
     };
     let Err(mut failure) = stream.serve(gate, requests).await;
     if failure.code == ApiError::InvalidAuthToken.grpc_code() {
@@ -108,6 +109,7 @@ struct WatchCall<'s> {
     next_id: i64,
     /// The client of the last admitted watch, and the key that signed tokens then.
     proven: Option<(Guarded, Vec<u8>)>,
+    needs_leader: bool,
 }
 
 impl WatchCall<'_> {
@@ -128,7 +130,7 @@ impl WatchCall<'_> {
                     self.report_quiet().await?;
                     report.set(sleep(interval));
                 }
-                failure = &mut lost, if gate.needs_leader => return Err(failure),
+                failure = &mut lost, if self.needs_leader => return Err(failure),
             }
         }
     }
@@ -225,8 +227,14 @@ impl WatchCall<'_> {
                 .unwrap_or(0);
             self.next_id = id + 1;
         }
+        let resumption = if gate.resumes_watches {
+            Resumption::Automatic
+        } else {
+            Resumption::Uncertain
+        };
+        let ready = self.ready.clone();
         let cursor =
-            match WatchCursor::open(&client, &request, self.ready.clone(), id.cast_unsigned()) {
+            match WatchCursor::open(&client, &request, resumption, ready, id.cast_unsigned()) {
                 Ok(cursor) => cursor,
                 Err(error) if error.api() == Some(ApiError::Compacted) => {
                     self.out.send(self.created(id, self.revision())).await?;
@@ -283,7 +291,7 @@ impl WatchCall<'_> {
             }
             // The whole stream is closed, because clients do not resume a canceled watch.
             Err(error) if error.api() == Some(ApiError::NoLeader) => {
-                Err(dismissal(self.service).into())
+                Err(dismissal(self.service, self.needs_leader).into())
             }
             Err(error)
                 if matches!(

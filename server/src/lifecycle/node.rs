@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use varve_raft::{Node, NodeHandle, RaftError};
 
@@ -47,16 +48,21 @@ impl RunningNode {
         &self.service
     }
 
-    /// Tells clients to use other members, transfers leadership, refuses new requests, answers the
-    /// pending ones, and stops the replica.
+    /// Tells clients to use other members, transfers leadership, refuses new requests, finishes the
+    /// running ones, and stops the replica.
     pub async fn stop(mut self) -> Result<(), NodeError> {
         let node = self.node;
         let service = Arc::clone(&self.service);
+        let runtime = Handle::current();
         service.send_away().await;
         let ending = tokio::task::spawn_blocking(move || {
             node.hand_over();
             service.drain();
             std::thread::sleep(STOP_REFUSAL_PERIOD);
+            // A failed or damaged member cannot finish calls, and its restart is urgent.
+            if service.node.failure().is_none() && service.node.damage().is_none() {
+                runtime.block_on(service.finish_calls());
+            }
             node.drain();
             // Give finished replies time to be sent. New requests are still refused meanwhile.
             std::thread::sleep(STOP_FLUSH_PERIOD);

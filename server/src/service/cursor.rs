@@ -14,6 +14,7 @@ use varve_engine::mvcc::Revision;
 use varve_protocol::{WatchRequest, WireError};
 use varve_types::{ApiError, EventKind, EventRef, Need};
 
+use super::dismissal::Resumption;
 use super::{Guarded, cold};
 use crate::history::watch::{EventSource, OwnedRange, Subscriber};
 use crate::telemetry::metrics::add;
@@ -28,7 +29,8 @@ pub(crate) struct WatchCursor {
     pub(crate) needed: Vec<OwnedRange>,
     /// The revision of users and roles at the last permission check, or 0. See [`Guarded::recheck`].
     checked: u64,
-    /// The number of times that this member had cancelled all its watches, on a stall or shutdown,
+    resumption: Resumption,
+    /// The number of times that this member had cancelled such watches, on a stall or shutdown,
     /// when this watch began. The watch is canceled once that count changes.
     dismissals: u64,
     /// The position of the next event. Every earlier event has been read.
@@ -47,6 +49,7 @@ impl WatchCursor {
     pub(crate) fn open(
         client: &Guarded,
         request: &WatchRequest<'_>,
+        resumption: Resumption,
         subscriber: Arc<dyn Subscriber>,
         id: u64,
     ) -> Result<Self, WireError> {
@@ -70,7 +73,8 @@ impl WatchCursor {
             range,
             needed: Vec::new(),
             checked: 0,
-            dismissals: client.lifecycle.dismissals.count(),
+            resumption,
+            dismissals: client.lifecycle.dismissals.count(resumption),
             next: Revision::first_of(next),
             last: 0,
             options: WatchRequest {
@@ -135,7 +139,7 @@ impl WatchCursor {
         let client = &self.client;
         let range = self.range.range();
         let options = &self.options;
-        if client.lifecycle.dismissals.count() != self.dismissals {
+        if client.lifecycle.dismissals.count(self.resumption) != self.dismissals {
             let is_leaving = *client.lifecycle.leaving.borrow();
             return Err(WireError::from(if is_leaving {
                 ApiError::Stopped

@@ -12,11 +12,12 @@
 //! Those signals steer later requests. One that a client of etcd has already sent waits for the
 //! member's recovery, until the request timeout.
 //!
-//! A stalled or isolated member cancels its watches, which would stay silent. It repeats that every
-//! second instead of refusing new watches, because clients that know no other member come back at
-//! once. The member cannot know whether the other members still serve, because a firewall refuses
-//! connections just as a dead process does. A member that stops or was removed cancels its watches
-//! too.
+//! A stalled or isolated member cancels its watches, which would stay silent. Many clients never
+//! resume a watch, so a short outage cancels only those whose clients [are known to](Resumption). The
+//! member repeats that every second instead of refusing new watches, because clients that know no other
+//! member come back at once. It cannot know whether the other members still serve, because a firewall
+//! refuses connections just as a dead process does. A member that stops or was removed cancels all its
+//! watches.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,15 +30,26 @@ use varve_protocol::WireError;
 use varve_types::ApiError;
 
 use super::{Guarded, Service, ask};
-use crate::tuning::DISMISSAL_INTERVAL;
+use crate::tuning::{DISMISSAL_INTERVAL, SHORT_OUTAGE};
 
-/// The times at which this member has canceled all its watches.
+/// Whether the client of a watch resumes it by itself after the member has canceled it.
+#[derive(Clone, Copy)]
+pub(crate) enum Resumption {
+    /// It does, as Varve's clients and etcd's Go client do. The watch is canceled as soon as the member
+    /// is stalled or isolated.
+    Automatic,
+    /// It may not. The watch outlasts an outage of up to [`SHORT_OUTAGE`].
+    Uncertain,
+}
+
+/// The times at which this member has canceled its watches.
 #[derive(Default)]
 pub(crate) struct Dismissals {
-    count: AtomicU64,
-    /// When the member first canceled all its watches in its current stall. `None` once it has recovered.
+    /// The number of cancellations, indexed by the [`Resumption`] of the watches that they hit.
+    counts: [AtomicU64; 2],
+    /// When the member first canceled watches in its current stall. `None` once it has recovered.
     first: Mutex<Option<Instant>>,
-    /// When the member last canceled all its watches.
+    /// When the member last canceled watches.
     last: Mutex<Option<Instant>>,
     /// Notifies subscribers when the member becomes stalled or isolated, so that clients should use another
     /// one.
@@ -45,8 +57,8 @@ pub(crate) struct Dismissals {
 }
 
 impl Dismissals {
-    pub(super) fn count(&self) -> u64 {
-        self.count.load(Ordering::SeqCst)
+    pub(super) fn count(&self, watches: Resumption) -> u64 {
+        self.counts[watches as usize].load(Ordering::SeqCst)
     }
 
     /// Returns whether clients may still be resuming watches that this member has canceled.
@@ -73,6 +85,13 @@ impl Service {
             node.refuses_requests()
         };
         is_out && !node.is_removed() && !*self.lifecycle.leaving.borrow()
+    }
+
+    /// Returns whether this member has known no leader for an election timeout. It notices the death
+    /// of a leader at once, where etcd needs that long. Clients take `no leader` as final, so they must
+    /// not be told of an election that etcd would have hidden from them.
+    pub(crate) fn lacks_leader(&self) -> bool {
+        self.node.leaderless_for() >= self.cluster.election_timeout
     }
 
     /// Returns how long an accepted request may wait.
@@ -102,8 +121,13 @@ impl Service {
 
     /// Cancels all open watches. Their frontends first tell each client where to resume.
     pub(super) fn end_watches(&self) {
-        let dismissals = &self.lifecycle.dismissals;
-        dismissals.count.fetch_add(1, Ordering::SeqCst);
+        self.cancel_watches(&[Resumption::Automatic, Resumption::Uncertain]);
+    }
+
+    fn cancel_watches(&self, kinds: &[Resumption]) {
+        for kind in kinds {
+            self.lifecycle.dismissals.counts[*kind as usize].fetch_add(1, Ordering::SeqCst);
+        }
         self.hub.wake_all();
     }
 
@@ -144,7 +168,7 @@ impl Guarded {
     }
 }
 
-/// Cancels all watches periodically while this member is stalled or isolated, so that their clients
+/// Cancels watches periodically while this member is stalled or isolated, so that their clients
 /// move to another member. Runs until the member is removed or stops.
 pub(crate) async fn dismiss_clients(service: Arc<Service>) {
     let dismissals = &service.lifecycle.dismissals;
@@ -161,7 +185,11 @@ pub(crate) async fn dismiss_clients(service: Arc<Service>) {
             dismissals.began.send_replace(());
         }
         *dismissals.last.lock() = Some(Instant::now());
-        service.end_watches();
+        if dismissals.stalled_for() < SHORT_OUTAGE {
+            service.cancel_watches(&[Resumption::Automatic]);
+        } else {
+            service.end_watches();
+        }
         sleep(DISMISSAL_INTERVAL).await;
         if !service.node.refuses_requests() {
             *dismissals.first.lock() = None;

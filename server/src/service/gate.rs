@@ -47,6 +47,12 @@ pub struct Gate {
     /// Whether the client wants its watch stream to be closed once the member has no leader. A
     /// frontend sets it.
     pub needs_leader: bool,
+    /// Whether the client is known to resume the watches of a stream that the member closes. A frontend
+    /// sets it.
+    pub resumes_watches: bool,
+    /// Whether the request began after the member had stopped accepting requests. An earlier one is
+    /// executed, however late its last bytes arrive.
+    pub(crate) is_too_late: bool,
     /// Whether the request is a gRPC call. Only the gRPC frontend has sessions.
     pub(crate) is_grpc: bool,
 }
@@ -54,6 +60,7 @@ pub struct Gate {
 impl Gate {
     pub(crate) fn new(service: Guarded) -> Self {
         Self {
+            is_too_late: service.is_draining(),
             service,
             credentials: Credentials::None,
             session: None,
@@ -62,6 +69,7 @@ impl Gate {
             stages: OnceLock::new(),
             gives_up: GivesUp::default(),
             needs_leader: false,
+            resumes_watches: false,
             is_grpc: false,
         }
     }
@@ -178,7 +186,8 @@ impl Gate {
             Box::pin(service.patiently(|| service.confirm_rights())).await?;
         }
         let is_local = matches!(similar, Request::Range(range) if range.serializable);
-        if let Some(refusal) = service.refusal(similar.opcode(), &[u8::from(is_local)]) {
+        let body = [u8::from(is_local)];
+        if let Some(refusal) = service.refusal_of(similar.opcode(), &body, self.is_too_late) {
             return Err(refusal);
         }
         service.permit(needs).await?;

@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 use varve_protocol::{WatchRequest, WireError};
 use varve_types::{Action, Event};
 
-use super::{Guarded, WatchCursor};
+use super::{Guarded, Resumption, WatchCursor};
 use crate::history::watch::Subscriber;
 
 /// Size in bytes of events at which one read of a watch stops.
@@ -34,6 +34,7 @@ impl LocalWatch {
         range_end: &[u8],
         start_revision: i64,
         prev_kv: bool,
+        resumption: Resumption,
     ) -> Result<Self, WireError> {
         let request = WatchRequest {
             key,
@@ -44,7 +45,7 @@ impl LocalWatch {
         };
         let signal = Arc::<Notify>::default();
         Ok(Self {
-            cursor: WatchCursor::open(service, &request, signal.clone(), 0)?,
+            cursor: WatchCursor::open(service, &request, resumption, signal.clone(), 0)?,
             signal,
             is_settled: false,
         })

@@ -38,7 +38,7 @@ pub use coordination::GivesUp;
 pub(crate) use coordination::Queues;
 pub use credentials::Credentials;
 pub(crate) use cursor::WatchCursor;
-pub(crate) use dismissal::dismiss_clients;
+pub(crate) use dismissal::{Resumption, dismiss_clients};
 pub use former_fields::FormerFields;
 pub use gate::Gate;
 pub(crate) use guarded::{Guarded, Needs, Patience, recheck_watches};

@@ -67,6 +67,8 @@ pub struct Lifecycle {
     pub(crate) leaving: watch::Sender<bool>,
     /// Set when the node stops: it refuses new requests.
     pub draining: AtomicBool,
+    /// Turns true together with `draining`. Each connection that may have finite calls holds a receiver.
+    pub(super) finishing: watch::Sender<bool>,
     /// Records how often and when this member canceled all its watches because it was stalled.
     pub(crate) dismissals: Dismissals,
     /// The cluster that this node belonged to before it lost its data. Set once a member of it has connected.
@@ -117,6 +119,7 @@ impl Lifecycle {
             began_empty,
             leaving: watch::Sender::new(false),
             draining: AtomicBool::new(false),
+            finishing: watch::Sender::new(false),
             dismissals: Dismissals::default(),
             former_cluster: SetOnce::new(),
             retired_at: parking_lot::Mutex::default(),

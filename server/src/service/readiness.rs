@@ -76,11 +76,23 @@ impl Service {
     /// snapshots. A learner that only awaits its automatic promotion answers everything once it is
     /// ready.
     pub fn refusal(&self, opcode: u8, body: &[u8]) -> Option<WireError> {
+        self.refusal_of(opcode, body, self.is_draining())
+    }
+
+    /// Like [`Service::refusal`], for a request that may have begun before the member stopped accepting
+    /// requests.
+    pub(super) fn refusal_of(
+        &self,
+        opcode: u8,
+        body: &[u8],
+        is_too_late: bool,
+    ) -> Option<WireError> {
         let is_about_this_node = matches!(opcode, opcode::HELLO | opcode::PING | opcode::STATUS);
         if is_about_this_node {
             return None;
         }
-        if self.is_draining() {
+        // Credit belongs to a snapshot that is already running.
+        if is_too_late && opcode != opcode::SNAPSHOT_CREDIT {
             return Some(WireError::shutting_down());
         }
         // A corrupt member does not serve its data, but still answers questions about
@@ -134,7 +146,20 @@ impl Service {
     pub fn drain(&self) {
         self.lifecycle.leaving.send_replace(true);
         self.lifecycle.draining.store(true, Ordering::Relaxed);
+        self.lifecycle.finishing.send_replace(true);
         self.end_watches();
+    }
+
+    /// Returns a receiver that turns true when this member begins to refuse new requests. A connection
+    /// drops it once its client has the replies to all finite calls. Until then the member keeps running,
+    /// for the request timeout at most.
+    pub fn finishing(&self) -> watch::Receiver<bool> {
+        self.lifecycle.finishing.subscribe()
+    }
+
+    /// Waits until the clients have the replies to all finite calls, for the request timeout at most.
+    pub(crate) async fn finish_calls(&self) {
+        let _ = timeout(self.request_timeout(), self.lifecycle.finishing.closed()).await;
     }
 
     /// Returns whether new requests are refused.

@@ -44,10 +44,15 @@ async fn next_event(watch: &mut Watch) -> i64 {
     }
 }
 
-/// Returns the remaining lines of a JSON watch, after its `created` message, until the stream is
-/// closed.
-fn rest_of(mut watch: Answer) -> Vec<String> {
-    std::iter::from_fn(|| watch.chunk()).collect()
+/// Asserts that a JSON watch reports its progress up to `revision`, and that its connection then breaks.
+/// Clients resume after a broken connection, and give up after an error line.
+fn assert_resumable_at(mut watch: Answer, revision: i64) {
+    let progress = watch.chunk().unwrap();
+    assert!(
+        progress.contains(&format!(r#""revision":"{revision}""#)),
+        "{progress}"
+    );
+    assert!(watch.is_broken_off());
 }
 
 fn json_watch(member: &Member) -> Answer {
@@ -111,12 +116,7 @@ async fn a_member_that_its_peers_reject_sends_a_progress_notification_and_fails_
     for other in others(lone) {
         network.proxies.set_rejecting(lone, other, true);
     }
-    let [progress, end] = rest_of(watch).try_into().unwrap();
-    assert!(
-        progress.contains(&format!(r#""revision":"{compacted}""#)),
-        "{progress}"
-    );
-    assert!(end.contains("leader changed"), "{end}");
+    assert_resumable_at(watch, compacted);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,12 +127,7 @@ async fn a_stopping_member_sends_progress_notifications_so_watches_resume_after_
     let mut watch = open_watch(&client, "quiet").await;
     let compacted = move_on(&client).await;
     assert!(cluster.members[0].signal("TERM").success());
-    let [progress, end] = rest_of(over_json).try_into().unwrap();
-    assert!(
-        progress.contains(&format!(r#""revision":"{compacted}""#)),
-        "{progress}"
-    );
-    assert!(end.contains("server stopped"), "{end}");
+    assert_resumable_at(over_json, compacted);
     cluster.spawn(0);
     cluster.wait_healthy();
     let revision = put(&cluster.client(), "quiet", "1").await.unwrap();

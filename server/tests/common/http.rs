@@ -73,6 +73,11 @@ impl Answer {
         (length > 0).then(|| String::from_utf8(chunk).unwrap())
     }
 
+    /// Returns whether the connection is closed next, without the final chunk of a complete reply.
+    pub fn is_broken_off(self) -> bool {
+        rest_of(self.reader).is_empty()
+    }
+
     /// Returns the whole body of a reply over HTTP/1.1.
     pub fn body(mut self) -> String {
         if self.head.contains("transfer-encoding: chunked") {

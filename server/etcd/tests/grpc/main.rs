@@ -8,6 +8,7 @@ mod network;
 mod calls;
 mod client;
 mod cluster;
+mod continuity;
 mod credentials;
 mod frontends;
 mod limits;

@@ -35,6 +35,7 @@ mod tasks;
 mod watches;
 mod writes;
 
+use std::future::poll_fn;
 use std::io;
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -53,13 +54,31 @@ use crate::telemetry::metrics::add;
 impl Connection {
     /// Serves the connection until the client closes it or an error occurs.
     pub async fn run(mut self) {
-        let ended = std::future::poll_fn(|context| self.poll(context)).await;
-        if let Err(error) = ended {
+        if let Err(error) = self.serve().await {
             tracing::debug!("connection of {}: {error}", self.service.origin().address);
             self.calls.broke(&self.service.metrics);
         } else if self.failed {
             self.linger().await;
         }
+    }
+
+    /// Serves the connection. Keeps a stopping member running until the replies are sent.
+    async fn serve(&mut self) -> io::Result<()> {
+        let mut finishing = self.service.finishing();
+        tokio::select! {
+            biased;
+            ended = poll_fn(|context| self.poll(context)) => return ended,
+            _ = finishing.wait_for(|has_begun| *has_begun) => {}
+        }
+        let mut finishing = Some(finishing);
+        poll_fn(|context| {
+            let polled = self.poll(context);
+            // Unsent events are no reason to wait, because their watches resume at another member.
+            finishing
+                .take_if(|_| self.is_answered() && (self.out.is_sent() || self.watches.is_some()));
+            polled
+        })
+        .await
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -99,10 +118,12 @@ impl Connection {
         }
     }
 
+    fn is_answered(&self) -> bool {
+        self.in_flight.requests == 0 && self.reads.is_empty() && !self.tasks.has_snapshot()
+    }
+
     fn is_done(&self) -> bool {
-        let is_answered =
-            self.in_flight.requests == 0 && self.reads.is_empty() && !self.tasks.has_snapshot();
-        self.out.is_sent() && (self.failed || (self.ended && is_answered))
+        self.out.is_sent() && (self.failed || (self.ended && self.is_answered()))
     }
 
     fn may_read(&self) -> bool {

@@ -20,7 +20,7 @@ use super::Inbox;
 use super::budget::PollBudget;
 use super::limits::OUT_HIGH_WATER;
 use crate::history::watch::{OwnedRange, QuietReport};
-use crate::service::{Guarded, Service, WatchCursor};
+use crate::service::{Guarded, Resumption, Service, WatchCursor};
 use crate::telemetry::metrics::{add, get, subtract};
 use crate::tuning::MEMORY_RETRY_INTERVAL;
 
@@ -129,7 +129,13 @@ impl WatchSet {
             );
             Err(WireError::new(ErrorCode::TooManyInFlight, text))
         } else {
-            WatchCursor::open(&self.service, request, self.inbox.clone(), id)
+            WatchCursor::open(
+                &self.service,
+                request,
+                Resumption::Automatic,
+                self.inbox.clone(),
+                id,
+            )
         };
         let mut header = self.service.own_header();
         let cursor = match opened {

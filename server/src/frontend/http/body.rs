@@ -37,6 +37,7 @@ pub(crate) struct Pieces {
     rest: mpsc::Receiver<Result<Bytes, Failure>>,
     /// Encodes an error as the final chunk of the response body. If it returns `None`, the body is aborted.
     last: fn(&Failure) -> Option<Bytes>,
+    is_aborted: bool,
     /// The request's metrics tracker, which counts the request as running until the response body ends.
     pub(super) call: Option<Call>,
 }
@@ -59,6 +60,7 @@ impl Pieces {
             first,
             rest,
             last,
+            is_aborted: false,
             call: None,
         })
     }
@@ -72,18 +74,28 @@ impl HttpBody for Pieces {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BrokenOff>>> {
+        if self.is_aborted {
+            return Poll::Ready(Some(Err(BrokenOff)));
+        }
         let piece = match self.first.take() {
             Some(first) => Some(Ok(first)),
             None => ready!(self.rest.poll_recv(context)),
         };
         let piece = match piece {
-            Some(Err(failure)) => (self.last)(&failure).ok_or(BrokenOff),
-            Some(Ok(piece)) => Ok(piece),
+            Some(Err(failure)) => (self.last)(&failure),
+            Some(Ok(piece)) => Some(piece),
             None => return Poll::Ready(None),
         };
-        if let (Some(call), Ok(piece)) = (&self.call, &piece) {
+        let Some(piece) = piece else {
+            // Yield once, because the connection discards its buffered chunks when the body fails.
+            // The last one may tell a watch where to resume.
+            self.is_aborted = true;
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        };
+        if let Some(call) = &self.call {
             call.sent(piece.len());
         }
-        Poll::Ready(Some(piece.map(Frame::data)))
+        Poll::Ready(Some(Ok(Frame::data(piece))))
     }
 }

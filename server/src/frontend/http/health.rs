@@ -115,7 +115,8 @@ pub(super) async fn check(service: &Service, serializable: bool) -> Result<(), U
         if is_out && service.node.lacks_space() {
             return Err(Unhealthy::DiskFull);
         }
-        if service.node.status().leader == 0 {
+        // A member that has had a leader waits for a short election, as other reads do.
+        if service.lacks_leader() || !service.is_ready() && service.node.status().leader == 0 {
             return Err(Unhealthy::NoLeader);
         }
         if service.node.is_stuck() {

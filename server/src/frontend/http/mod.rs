@@ -25,7 +25,10 @@ mod v3;
 mod version;
 mod websocket;
 
+use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http_body_util::BodyExt;
@@ -33,7 +36,7 @@ use hyper::body::Bytes;
 use hyper::header::{CACHE_CONTROL, HOST, HeaderValue, ORIGIN, UPGRADE, X_CONTENT_TYPE_OPTIONS};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use varve_client::tls::Stream;
 use varve_etcd_api::json::{self, Style};
@@ -163,6 +166,11 @@ pub(crate) async fn serve_standby(notice: Arc<StandbyNotice>, stream: Stream, po
     serve_site(&Site::Standby(notice), stream, port).await;
 }
 
+/// Returns whether a request may wait forever for other clients, as a watch or a lock does.
+pub fn waits(uri: &Uri) -> bool {
+    v3::waits(uri) || v2::waits(uri)
+}
+
 async fn serve_site(site: &Site, stream: Stream, port: Port) {
     let is_plain = matches!(stream, Stream::Plain(_));
     let (service, idle) = match site {
@@ -174,12 +182,14 @@ async fn serve_site(site: &Site, stream: Stream, port: Port) {
     };
     let stream = Observed::new(stream, service.map(|it| Stall::new(&it.memory)));
     let successor = Successor::default();
+    let is_waiting = AtomicBool::new(false);
     let answer = service_fn(|mut request: Request<hyper::body::Incoming>| {
         if request.headers().contains_key(UPGRADE) {
             request.extensions_mut().insert(successor.clone());
         }
         let uri = request.uri();
-        let waits = v3::waits(uri) || v2::waits(uri);
+        let waits = waits(uri);
+        is_waiting.store(waits, Ordering::Relaxed);
         let writes = v3::writes(uri) || v2::has(uri.path()) && !request.method().is_safe();
         stream.end_with_client(waits || writes);
         let stream = &stream;
@@ -202,9 +212,31 @@ async fn serve_site(site: &Site, stream: Stream, port: Port) {
         .half_close(true)
         .serve_connection(TokioIo::new(stream.clone()), answer)
         .with_upgrades();
+    let serving = async {
+        let mut connection = pin!(connection);
+        let mut finishing = service
+            .filter(|_| port == Port::Client)
+            .map(|it| it.finishing());
+        let is_stopping = async {
+            match &mut finishing {
+                Some(finishing) => drop(finishing.wait_for(|has_begun| *has_begun).await),
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            ended = &mut connection => return ended,
+            () = is_stopping => {}
+        }
+        // The connection closes after the current reply. The member waits for that, unless the
+        // request may never finish.
+        connection.as_mut().graceful_shutdown();
+        finishing.take_if(|_| is_waiting.load(Ordering::Relaxed));
+        connection.await
+    };
     let ended = tokio::select! {
         biased;
-        ended = connection => ended,
+        ended = serving => ended,
         () = stream.departure() => return,
     };
     match ended {

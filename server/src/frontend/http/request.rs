@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use http_body_util::BodyExt;
 use hyper::Request;
+use tokio::time::{Instant, timeout};
 use varve_types::ApiError;
 
 use crate::frontend::http::body::Incoming;
@@ -24,7 +25,7 @@ pub(super) enum ReadError {
     /// The memory budget is used up.
     #[error("{}", ApiError::TooManyRequests)]
     NoMemory,
-    /// The client sent the body too slowly, or disconnected.
+    /// The client stopped sending the body, or disconnected.
     #[error("{0}")]
     Broken(String),
 }
@@ -51,34 +52,35 @@ pub(super) async fn read(
     let mut incoming = request.into_body();
     let mut body = Vec::new();
     let mut length = 0;
-    let reading = async {
-        while let Some(frame) = incoming.frame().await {
-            let frame = frame.map_err(|error| ReadError::Broken(error.to_string()))?;
-            let Ok(data) = frame.into_data() else {
-                continue;
-            };
-            length += data.len();
-            if length > limit + DISCARDED_BYTES {
-                return Err(ReadError::TooLong { limit });
-            }
-            if length > limit {
-                body = Vec::new();
-                continue;
-            }
-            if !share.cover(copies * length) {
-                add(&service.metrics.memory_refusals, 1);
-                return Err(ReadError::NoMemory);
-            }
-            body.extend_from_slice(&data);
+    let began = Instant::now();
+    loop {
+        let Ok(frame) = timeout(HTTP_REQUEST_TIMEOUT, incoming.frame()).await else {
+            let text = format!("no part of the body has arrived for {HTTP_REQUEST_TIMEOUT:?}");
+            return Err(ReadError::Broken(text));
+        };
+        let Some(frame) = frame else { break };
+        let frame = frame.map_err(|error| ReadError::Broken(error.to_string()))?;
+        let Ok(data) = frame.into_data() else {
+            continue;
+        };
+        length += data.len();
+        let is_slow = began.elapsed() > HTTP_REQUEST_TIMEOUT;
+        if length > limit + DISCARDED_BYTES || (length > limit && is_slow) {
+            return Err(ReadError::TooLong { limit });
         }
-        Ok(())
-    };
-    match tokio::time::timeout(HTTP_REQUEST_TIMEOUT, reading).await {
-        Ok(Ok(())) if length > limit => Err(ReadError::TooLong { limit }),
-        Ok(read) => read.map(|()| body),
-        Err(_) => {
-            let text = format!("no complete body within {HTTP_REQUEST_TIMEOUT:?}");
-            Err(ReadError::Broken(text))
+        if length > limit {
+            body = Vec::new();
+            continue;
         }
+        // A slow client keeps its memory only while no other client needs it.
+        if (is_slow && service.memory.is_scarce()) || !share.cover(copies * length) {
+            add(&service.metrics.memory_refusals, 1);
+            return Err(ReadError::NoMemory);
+        }
+        body.extend_from_slice(&data);
     }
+    if length > limit {
+        return Err(ReadError::TooLong { limit });
+    }
+    Ok(body)
 }

@@ -8,7 +8,7 @@ use varve_types::KeyRange;
 use super::keys::{MAX_NAME_BYTES, QueueKeys};
 use super::queue::{LockQueue, QueueState};
 use crate::runtime::task::boxed;
-use crate::service::{Guarded, LocalWatch, Service, too_long};
+use crate::service::{Guarded, LocalWatch, Resumption, Service, too_long};
 use crate::tuning::LOCK_RETRY_INTERVAL;
 
 /// Maximum number of keys in a lock's queue, that is, with the prefix `<lock name>/`. A member keeps them in
@@ -38,7 +38,7 @@ fn open(service: &Arc<Service>, name: &[u8]) -> Result<LockQueue, WireError> {
     }
     // The watch runs as the node, because all clients of the queue share it.
     let node = Guarded::for_node(service);
-    let watch = LocalWatch::open(&node, &start, &end, 0, false)?;
+    let watch = LocalWatch::open(&node, &start, &end, 0, false, Resumption::Automatic)?;
     let shared = Arc::<QueueState>::default();
     let following = follow(node, keys.clone(), Arc::clone(&shared), watch);
     let follower = tokio::spawn(boxed(following)).abort_handle();
@@ -71,7 +71,9 @@ async fn follow(service: Guarded, keys: QueueKeys, shared: Arc<QueueState>, mut 
         // Start again with a new watch.
         watch = loop {
             tokio::time::sleep(LOCK_RETRY_INTERVAL).await;
-            if let Ok(watch) = LocalWatch::open(&service, &start, &end, 0, false) {
+            if let Ok(watch) =
+                LocalWatch::open(&service, &start, &end, 0, false, Resumption::Automatic)
+            {
                 break watch;
             }
         };

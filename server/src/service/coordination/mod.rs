@@ -27,8 +27,6 @@ mod retry;
 mod settled;
 mod ticket;
 
-use std::sync::atomic::Ordering;
-
 use varve_engine::mvcc::{CommandResponse, View};
 use varve_protocol::{
     CampaignRequest, CampaignResponse, Empty, LeaderKey, LeaderRequest, LeaderResponse,
@@ -199,8 +197,7 @@ impl Guarded {
         let mut had_leader = true;
         loop {
             tokio::time::sleep(LOCK_LEADER_POLL_INTERVAL).await;
-            let has_leader = self.node.metrics().has_leader.load(Ordering::Relaxed)
-                && !self.node.refuses_requests();
+            let has_leader = !self.lacks_leader() && !self.node.refuses_requests();
             if !has_leader && !had_leader {
                 return ApiError::NoLeader.into();
             }

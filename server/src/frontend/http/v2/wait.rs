@@ -22,7 +22,7 @@ use crate::frontend::http::body::{Pieces, Sender};
 use crate::frontend::http::response::Reply;
 use crate::history::watch::OwnedRange;
 use crate::runtime::task::boxed;
-use crate::service::{Guarded, LocalWatch};
+use crate::service::{Guarded, LocalWatch, Resumption};
 use crate::telemetry::metrics::{OpenGuard, add};
 use crate::tuning::V2_PREFIX_POLL_INTERVAL;
 
@@ -73,7 +73,7 @@ pub(super) async fn answer(
     } else {
         &key
     };
-    let mut watch = LocalWatch::open(service, first, &end, start, true)?;
+    let mut watch = LocalWatch::open(service, first, &end, start, true, Resumption::Uncertain)?;
     // The range also contains keys outside the watched path. They are not reported.
     watch.cursor.needed = vec![
         OwnedRange::new(first, b""),

@@ -3,6 +3,7 @@
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use varve_etcd_api::json::{self, Style};
+use varve_types::ApiError;
 
 use crate::api::{Failure, code};
 use crate::frontend::http::response::{JSON, Reply, reply};
@@ -40,6 +41,15 @@ pub(super) fn line(failure: &Failure) -> Option<Bytes> {
     });
     out.push(b'\n');
     Some(out.into())
+}
+
+/// Like [`line`], but returns `None` if the client should open its stream again, here or at another member.
+/// The connection is then broken, because clients written for etcd take an error line as final.
+pub(super) fn line_unless_resumable(failure: &Failure) -> Option<Bytes> {
+    if failure.is(ApiError::LeaderChanged) || failure.is(ApiError::Stopped) {
+        return None;
+    }
+    line(failure)
 }
 
 fn status(code: u8) -> StatusCode {

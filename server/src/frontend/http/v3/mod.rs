@@ -79,6 +79,8 @@ struct Caller<'c> {
     user: Option<&'c str>,
     credentials: Credentials,
     terms: Terms,
+    /// Whether the call began after the member had stopped accepting requests.
+    is_too_late: bool,
 }
 
 /// Generates the router from the method table. Each path calls the method of [`RawRequest`] that
@@ -130,7 +132,9 @@ impl RawRequest {
     ) -> BodyResult {
         let Some(messages) = self.input.later.take() else {
             let requests = self.all()?;
-            return self.spawn(method, requests, pending(), failure::line).await;
+            return self
+                .spawn(method, requests, pending(), failure::line_unless_resumable)
+                .await;
         };
         // Only lease keep-alive requests are this small. They get a longer queue, so that several
         // share one round trip to the leader.
@@ -317,6 +321,7 @@ pub(super) async fn answer(
         user: peer.user(&service.http.cors, request.headers()),
         credentials: Credentials::of(request.headers()),
         terms,
+        is_too_late: service.is_draining(),
     };
     let call = Call::over_http(&service.metrics, path);
     let mut share = Share::new(Arc::clone(&service.memory));
@@ -356,6 +361,7 @@ impl Caller<'_> {
         let opening =
             async { Ok(Gate::open(&connection, method, self.credentials, self.user).await?) };
         let mut gate = terms.within(pin!(opening)).await?;
+        gate.is_too_late = self.is_too_late;
         let terms = terms.leave_to(&mut gate, method);
         let gate = Arc::new(gate);
         let request_bytes = input.body.len();

@@ -84,6 +84,7 @@ pub(super) async fn accept(
             user: user.as_deref(),
             credentials,
             terms,
+            is_too_late: service.is_draining(),
         };
         serve(caller, path, connection).await;
     });
@@ -104,6 +105,8 @@ async fn serve(caller: Caller<'_>, path: &str, connection: Upgraded) {
     // A member that shuts down waits until this guard is dropped, so that the stream can notify its
     // client first.
     let _presence = is_endless.then(|| service.leaving());
+    let is_finite = !is_endless && !matches!(method, Some(Method::Lock | Method::Campaign));
+    let _finishing = is_finite.then(|| service.finishing());
     let socket = WebSocket::new(service, connection, request_limit(service));
     let (sender, messages) = mpsc::channel(WAITING_MESSAGES);
     let ended = tokio::select! {
