@@ -290,6 +290,17 @@ pub(crate) const OVERWRITE_ROOM_BYTES: u64 = 32 << 20;
 /// Bytes of disk space that must stay free when a file grows on a copy-on-write file system. Overwrites need
 /// new space there, and must remain possible so that a full store can delete entries and shrink.
 pub(crate) const GROWTH_ROOM_BYTES: u64 = 2 * OVERWRITE_ROOM_BYTES;
+/// Bytes that a probe for a disk quota asks for. Half of that still covers each threshold for a tight disk.
+pub(crate) const PROBE_BYTES: u64 = 2 * LOG_TIGHT_DISK_BYTES;
+/// The same without a working fallocate. The probe then writes, so it covers only the room for the log.
+pub(crate) const WRITTEN_PROBE_BYTES: u64 = MAX_LOG_ROOM_BYTES;
+/// The resolution of a probe on a nearly full disk: half of the least room for the log.
+pub(crate) const PROBE_STEP_BYTES: u64 = MIN_LOG_ROOM_BYTES / 2;
+/// A probe may miss this fraction of the free space. Each refusal costs btrfs a transaction commit.
+pub(crate) const PROBE_PRECISION_DIVISOR: u64 = 8;
+/// The result of a probe holds for as long as writes at this rate need to use up its space, and at
+/// least for a second.
+pub(crate) const PROBE_BYTES_PER_SECOND: u64 = 64 << 20;
 
 // ---- Loads and backups of embedded stores ----
 

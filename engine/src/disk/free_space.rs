@@ -3,17 +3,25 @@
 //! `statfs` has two figures. `f_bavail` is right for ordinary users, and for everybody on most file
 //! systems. On ext4, `f_bfree` adds two reserves: one for root, 5 % by default, and one that the
 //! file system keeps for itself. A store that counted on the file system's own reserve would leave
-//! no room for its log.
+//! no room for its log. Neither figure shows the quota of a user or of a subvolume, which
+//! [`disk_quota`] measures.
 
 use std::path::Path;
 
 use rustix::fs::{Stat, major, minor, stat, statfs};
 
-use super::mounts;
+use super::{disk_quota, mounts};
 use crate::tuning::{AMPLE_DISK_BYTES, EXT4_OWN_CLUSTERS};
 
 /// Returns the bytes that this process can add to files in `dir`, or `None` if they are unknown.
 pub(super) fn free_bytes(dir: &Path) -> Option<u64> {
+    let reported = reported_bytes(dir)?;
+    let is_btrfs = statfs(dir).is_ok_and(|system| system.f_type == libc::BTRFS_SUPER_MAGIC);
+    Some(disk_quota::limit(dir, reported, is_btrfs))
+}
+
+/// Returns the free bytes in `dir` according to `statfs`, or `None` if they are unknown.
+pub(super) fn reported_bytes(dir: &Path) -> Option<u64> {
     // Some file systems have no size, and report zeroes.
     let system = statfs(dir).ok().filter(|system| system.f_blocks > 0)?;
     let block_bytes = system.f_frsize as u64;

@@ -15,12 +15,14 @@ use std::sync::Arc;
 
 pub mod align;
 mod cgroup;
+mod disk_quota;
 mod error;
 mod free_space;
 pub mod frozen;
 pub mod map;
 mod memory;
 mod mounts;
+pub mod piecewise;
 pub mod psync;
 pub mod seccomp;
 mod segment_lock;
@@ -35,6 +37,7 @@ mod forbid;
 mod tests;
 
 pub use align::{AlignedBuf, BLOCK_BYTES};
+pub use disk_quota::available_bytes;
 pub use error::DiskError;
 pub use map::Map;
 pub use memory::memory_bytes;
@@ -119,7 +122,8 @@ pub trait Disk: Send + Sync + std::fmt::Debug {
     /// Returns the operating system's error as [`DiskError::Io`].
     fn create_dir(&self, dir: &Path) -> Result<()>;
 
-    /// Renames the file `from` to `to`, and replaces a file of that name.
+    /// Renames the file `from` to `to`, and replaces a file of that name. A directory that cannot be
+    /// renamed moves [file by file](piecewise), so the caller must repeat the call after a crash.
     ///
     /// # Errors
     /// Returns the operating system's error as [`DiskError::Io`].

@@ -1,5 +1,5 @@
 //! Real files with plain system calls: pread, pwrite, fdatasync.
-#![allow(unsafe_code)] // fallocate and mmap have no safe form in std
+#![allow(unsafe_code)] // sync_file_range has no safe form in std
 
 use std::fs;
 use std::io;
@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use rustix::fs::{AtFlags, CWD, StatxFlags, fstatfs, makedev, statx};
-use rustix::io::Errno;
+use rustix::fs::{AtFlags, CWD, FallocateFlags, StatxFlags, fallocate, fstatfs, makedev, statx};
+use rustix::io::{Errno, retry_on_intr};
 
 use super::map::Region;
 use super::{
-    BLOCK_BYTES, Disk, DiskError, File, FileId, Map, OpenMode, Result, align, free_space,
-    segment_lock,
+    BLOCK_BYTES, Disk, DiskError, File, FileId, Map, OpenMode, Result, align, disk_quota,
+    free_space, piecewise, segment_lock,
 };
 use crate::mutations::{Mutation, is_on};
 use crate::tuning::{GROWTH_ROOM_BYTES, OVERWRITE_ROOM_BYTES};
@@ -24,6 +24,13 @@ use crate::tuning::{GROWTH_ROOM_BYTES, OVERWRITE_ROOM_BYTES};
 const FILE_MODE: u32 = 0o600;
 /// The permission bits of new directories: owner only.
 const DIR_MODE: u32 = 0o700;
+/// The `f_type` of the file systems that need new space for each overwrite: btrfs, ZFS, bcachefs and NILFS.
+const COPYING_SYSTEMS: [libc::c_long; 4] = [
+    libc::BTRFS_SUPER_MAGIC,
+    0x2fc1_2fc1,
+    0xca45_1a4e,
+    libc::NILFS_SUPER_MAGIC,
+];
 
 /// Real files with one system call per operation. Works on every Linux.
 #[derive(Debug, Default, Clone, Copy)]
@@ -81,12 +88,20 @@ impl Disk for PsyncDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
-        fs::rename(from, to).map_err(|e| DiskError::io("rename", from, 0, e))
+        let renamed = match fs::rename(from, to) {
+            Err(e) if e.kind() == io::ErrorKind::CrossesDevices && from.is_dir() => {
+                piecewise::move_directory(from, to)
+            }
+            renamed => renamed,
+        };
+        renamed.map_err(|e| DiskError::io("rename", from, 0, e))
     }
 
     fn remove(&self, path: &Path) -> Result<()> {
         // Engines of other crates keep a store in a directory.
-        remove_all(path).map_err(|e| DiskError::io("remove", path, 0, e))
+        remove_all(path).map_err(|e| DiskError::io("remove", path, 0, e))?;
+        disk_quota::note_release(directory_of(path));
+        Ok(())
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<()> {
@@ -100,6 +115,11 @@ impl Disk for PsyncDisk {
     fn free_bytes(&self, dir: &Path) -> u64 {
         free_space::free_bytes(dir).unwrap_or(u64::MAX)
     }
+}
+
+fn directory_of(path: &Path) -> &Path {
+    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+    parent.unwrap_or(Path::new("."))
 }
 
 /// Returns the identity of a file. Does not ask for its times, because from Linux 6.13 on the next
@@ -144,8 +164,7 @@ pub fn create_dirs(dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     for made in missing {
-        let above = made.parent().filter(|above| !above.as_os_str().is_empty());
-        fs::File::open(above.unwrap_or(Path::new(".")))?.sync_all()?;
+        fs::File::open(directory_of(made))?.sync_all()?;
     }
     Ok(())
 }
@@ -175,9 +194,9 @@ pub(super) struct SystemFile {
     direct_reads: OnceLock<Option<fs::File>>,
     /// Whether syncing a part of the file also syncs its metadata and the disk's cache.
     syncs_ranges: AtomicBool,
-    /// Whether the file is on a copy-on-write file system (Btrfs), where even an overwrite may need free
-    /// space.
-    copies_on_write: bool,
+    /// Whether even an overwrite may need free space: the file system copies on write, or has
+    /// reserved nothing when the file grew.
+    copies_on_write: AtomicBool,
 }
 
 impl SystemFile {
@@ -198,7 +217,7 @@ impl SystemFile {
         Ok(Self {
             path: path.to_owned(),
             syncs_ranges: AtomicBool::new(syncs_ranges(system)),
-            copies_on_write: system == libc::BTRFS_SUPER_MAGIC,
+            copies_on_write: AtomicBool::new(COPYING_SYSTEMS.contains(&system)),
             file,
             direct,
             refuses_direct: AtomicBool::new(false),
@@ -277,30 +296,37 @@ impl SystemFile {
         is_refused
     }
 
-    /// Fails if overwriting the file may need new space, and less than `bytes` are free.
-    fn check_free(&self, bytes: u64) -> io::Result<()> {
-        if !self.copies_on_write {
-            return Ok(());
-        }
-        let system = fstatfs(&self.file)?;
-        let free = system.f_bavail.saturating_mul(system.f_bsize as u64);
-        if free >= bytes {
-            return Ok(());
-        }
-        let text = format!(
-            "{} MiB are free, but {} are needed, because this file system may need space to \
-             overwrite a file",
-            free >> 20,
-            bytes.div_ceil(1 << 20)
-        );
-        Err(io::Error::new(io::ErrorKind::StorageFull, text))
+    fn copies_on_write(&self) -> bool {
+        self.copies_on_write.load(Ordering::Relaxed)
     }
 
-    /// Grows the file to `end` by writing zeroes, so that the disk has space for all of it. If the
-    /// disk is full, a write to a mapped hole would kill the process.
-    fn write_zeroes(&self, end: u64) -> Result<()> {
+    /// Reserves space by fallocate, or else by writing. Notes if neither takes space on the disk.
+    fn reserve(&self, offset: u64, length: u64) -> Result<()> {
+        let about = || self.file.metadata().map_err(|e| self.fail("stat", 0, e));
+        let before = about()?;
+        let end = offset.saturating_add(length);
+        // The space may have been allocated ahead, so the file must also have less than its length.
+        let lacks_space = || {
+            let blocks = about()?.blocks();
+            Ok(end > before.len() && blocks <= before.blocks() && blocks * 512 < end)
+        };
+        match retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), offset, length)) {
+            Ok(()) if self.copies_on_write() || !lacks_space()? => return Ok(()),
+            // NFS and some others have no fallocate, or one that only sets the length.
+            Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
+            Err(error) => return Err(self.fail("allocate", offset, error.into())),
+        }
+        self.write_zeroes(before.len(), end)?;
+        // A file system that compresses stores no zeroes.
+        self.copies_on_write
+            .fetch_or(lacks_space()?, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Grows the file from `start` to `end` by writing zeroes, so that the disk has space for all of it.
+    /// If the disk is full, a write to a mapped hole would kill the process.
+    fn write_zeroes(&self, start: u64, end: u64) -> Result<()> {
         static ZEROES: [u8; 1 << 16] = [0; 1 << 16];
-        let start = self.len()?;
         let write = || {
             for at in (start..end).step_by(ZEROES.len()) {
                 let count = (end - at).min(ZEROES.len() as u64);
@@ -327,6 +353,20 @@ impl Drop for SystemFile {
     fn drop(&mut self) {
         self.unlock();
     }
+}
+
+/// Fails if less than `bytes` are `free`, for a file whose overwrites need space.
+fn expect_free(free: u64, bytes: u64) -> io::Result<()> {
+    if free >= bytes {
+        return Ok(());
+    }
+    let text = format!(
+        "{} MiB are free, but {} are needed, because this file system may need space to \
+         overwrite a file",
+        free >> 20,
+        bytes.div_ceil(1 << 20)
+    );
+    Err(io::Error::new(io::ErrorKind::StorageFull, text))
 }
 
 /// Reads until `buf` is full or the file ends. An error is returned with the offset at which it
@@ -466,12 +506,22 @@ impl File for SystemFile {
     }
 
     fn check_room(&self) -> Result<()> {
-        let room = self.check_free(OVERWRITE_ROOM_BYTES);
-        room.map_err(|e| self.fail("overwrite", 0, e))
+        if !self.copies_on_write() {
+            return Ok(());
+        }
+        // Each batch calls this, so it does not probe for a quota. Growth has left room under that.
+        let system = fstatfs(&self.file).map_err(|e| self.fail("overwrite", 0, e.into()))?;
+        if system.f_blocks == 0 {
+            return Ok(());
+        }
+        let free = system.f_bavail.saturating_mul(system.f_bsize as u64);
+        expect_free(free, OVERWRITE_ROOM_BYTES).map_err(|e| self.fail("overwrite", 0, e))
     }
 
     fn free_bytes(&self) -> u64 {
-        free_space::free_bytes(self.path()).unwrap_or(u64::MAX)
+        let kept = u64::from(self.copies_on_write()) * GROWTH_ROOM_BYTES;
+        let free = free_space::free_bytes(directory_of(&self.path));
+        free.map_or(u64::MAX, |free| free.saturating_sub(kept))
     }
 
     fn unlock(&self) {
@@ -482,30 +532,27 @@ impl File for SystemFile {
     }
 
     fn allocate(&self, offset: u64, length: u64) -> Result<()> {
-        let (Ok(start), Ok(count)) = (i64::try_from(offset), i64::try_from(length)) else {
-            return Err(self.fail("allocate", offset, io::ErrorKind::FileTooLarge.into()));
-        };
-        self.check_free(length.saturating_add(GROWTH_ROOM_BYTES))
-            .map_err(|e| self.fail("allocate", offset, e))?;
-        loop {
-            // SAFETY: the descriptor is open as long as `self.file` lives.
-            if unsafe { libc::fallocate(self.fd(), 0, start, count) } == 0 {
-                return Ok(());
-            }
-            let error = io::Error::last_os_error();
-            match error.raw_os_error() {
-                Some(libc::EINTR) => {}
-                // NFS and some others have no fallocate.
-                Some(libc::EOPNOTSUPP | libc::ENOSYS) => return self.write_zeroes(offset + length),
-                _ => return Err(self.fail("allocate", offset, error)),
-            }
+        let dir = directory_of(&self.path);
+        if self.copies_on_write() {
+            let free = free_space::free_bytes(dir).unwrap_or(u64::MAX);
+            expect_free(free, length.saturating_add(GROWTH_ROOM_BYTES))
+                .map_err(|e| self.fail("allocate", offset, e))?;
         }
+        let reserved = self.reserve(offset, length);
+        match &reserved {
+            Ok(()) => disk_quota::note_growth(dir, length),
+            Err(error) if error.is_no_space() => disk_quota::note_refusal(dir, length),
+            Err(_) => {}
+        }
+        reserved
     }
 
     fn truncate(&self, length: u64) -> Result<()> {
         self.file
             .set_len(length)
-            .map_err(|e| self.fail("truncate", length, e))
+            .map_err(|e| self.fail("truncate", length, e))?;
+        disk_quota::note_release(directory_of(&self.path));
+        Ok(())
     }
 
     fn map(&self, reserve_bytes: usize) -> Result<Map> {

@@ -194,6 +194,9 @@ impl SegmentFiles {
     /// wanted. Returns whether a spare was truncated or removed.
     pub(super) fn shorten_extra_spare(&mut self, wanted: usize) -> bool {
         let count = self.spares.len();
+        if count == 0 {
+            return false;
+        }
         let is_extra = count > self.config.spare_segments
             && (count > wanted || self.disk.free_bytes(&self.dir) < LOG_TIGHT_DISK_BYTES);
         (is_extra || self.is_tight()) && self.shorten_spare(LOG_REMOVAL_STEP_BYTES)

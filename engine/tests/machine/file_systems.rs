@@ -8,13 +8,12 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{Advice, fadvise, syncfs};
 use varve_engine::db::{Kv, Options, WriteBatch};
-use varve_engine::disk::{AlignedBuf, BLOCK_BYTES, NAMES, OpenMode, by_name, sigbus};
+use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::disk::{AlignedBuf, BLOCK_BYTES, Disk, NAMES, OpenMode, by_name, sigbus};
 use varve_engine::wal::WalConfig;
 
+use crate::forbid;
 use crate::loop_disk::{LoopDisk, run};
-
-#[path = "../../src/disk/forbid.rs"]
-mod forbid;
 
 /// Returns disks with the file systems that need new space to overwrite shared blocks.
 fn copying_disks() -> impl Iterator<Item = (&'static str, LoopDisk)> {
@@ -206,4 +205,33 @@ fn a_checkpoint_writes_few_bytes_even_after_another_program_has_read_the_file() 
     store.checkpoint().unwrap();
     let kib = written_kib() - before;
     assert!(kib < 3000, "{kib} KiB for 100 puts");
+}
+
+/// Healing sets the stores of other engines aside in this way.
+#[test]
+#[ignore = "needs root and loop devices"]
+fn a_directory_of_a_lower_layer_of_overlayfs_can_be_renamed() {
+    let Some(disk) = LoopDisk::mount("ext4", &[], 512) else {
+        return;
+    };
+    let path = |name| disk.root().join(name);
+    for name in ["lower/store/part", "upper", "work", "merged"] {
+        std::fs::create_dir_all(path(name)).unwrap();
+    }
+    std::fs::write(path("lower/store/part/file"), "data").unwrap();
+    let top = disk.root().display().to_string();
+    let layers = format!("lowerdir={top}/lower,upperdir={top}/upper,workdir={top}/work");
+    let merged = format!("{top}/merged");
+    if let Err(why) = run(
+        "mount",
+        &["-t", "overlay", "-o", &layers, "layers", &merged],
+    ) {
+        return varve_testing::skip::unsupported(&why);
+    }
+    let renamed = PsyncDisk.rename(&path("merged/store"), &path("merged/aside"));
+    let moved = std::fs::read_to_string(path("merged/aside/part/file"));
+    let is_left = path("merged/store").exists();
+    run("umount", &[&merged]).unwrap();
+    renamed.unwrap();
+    assert!(moved.unwrap() == "data" && !is_left);
 }

@@ -12,6 +12,9 @@ use std::cell::OnceCell;
 use std::fs;
 use std::path::Path;
 
+use varve_engine::disk::Disk;
+use varve_engine::disk::psync::PsyncDisk;
+
 use crate::backup::chain::{Chain, cannot, names};
 use crate::backup::name::{folder_name, folder_number};
 use crate::failure::{CtlResult, bail};
@@ -112,7 +115,8 @@ fn give_up(folder: &Path, replacements: &[&Chain]) -> CtlResult {
             );
         }
     }
-    fs::rename(folder, folder.with_extension("part")).map_err(cannot("remove", folder))
+    let renamed = PsyncDisk.rename(folder, &folder.with_extension("part"));
+    renamed.map_err(|error| cannot("remove", folder)(error.into_parts().3))
 }
 
 /// Returns whether all files of a chain exist, and its full snapshot is not truncated at either
