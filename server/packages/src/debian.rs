@@ -11,8 +11,8 @@ pub(crate) fn package(release: &Release) -> Result<Vec<u8>> {
     let control = [
         PackageEntry::file("control", control(release, &files)?),
         PackageEntry::program("preinst", files::BEFORE_INSTALLATION.as_bytes()),
-        PackageEntry::program("postinst", include_bytes!("../system/installed.sh")),
-        PackageEntry::program("prerm", include_bytes!("../system/removing.sh")),
+        PackageEntry::program("postinst", files::AFTER_INSTALLATION.as_bytes()),
+        PackageEntry::program("prerm", files::BEFORE_REMOVAL.as_bytes()),
         PackageEntry::program("postrm", files::AFTER_REMOVAL.as_bytes()),
     ];
     let mut package = b"!<arch>\n".to_vec();

@@ -20,8 +20,8 @@ pub(crate) fn package(release: &Release) -> Result<Vec<u8>> {
              This package replaces etcd.",
         )
         .pre_install_script(files::BEFORE_INSTALLATION)
-        .post_install_script(include_str!("../system/installed.sh"))
-        .pre_uninstall_script(include_str!("../system/removing.sh"))
+        .post_install_script(files::AFTER_INSTALLATION)
+        .pre_uninstall_script(files::BEFORE_REMOVAL)
         .post_uninstall_script(files::AFTER_REMOVAL)
         .requires(Dependency::script_post("shadow-utils"))
         .provides(Dependency::any("etcd"))

@@ -12,6 +12,16 @@ pub(crate) const BEFORE_INSTALLATION: &str = concat!(
     include_str!("../system/purge.sh"),
     include_str!("../system/installing.sh")
 );
+/// The script that runs after an installation or an update.
+pub(crate) const AFTER_INSTALLATION: &str = concat!(
+    include_str!("../system/policy.sh"),
+    include_str!("../system/installed.sh")
+);
+/// The script that runs before a removal or an update.
+pub(crate) const BEFORE_REMOVAL: &str = concat!(
+    include_str!("../system/policy.sh"),
+    include_str!("../system/removing.sh")
+);
 /// The script that runs after a removal.
 pub(crate) const AFTER_REMOVAL: &str = concat!(
     include_str!("../system/purge.sh"),

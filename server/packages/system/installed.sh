@@ -1,6 +1,5 @@
-#!/bin/sh
-# Runs after an installation or update. dpkg calls it with "configure" and the old version, rpm
-# with the number of installed versions.
+# Runs after an installation or update, appended to policy.sh. dpkg calls it with "configure" and the
+# old version, rpm with the number of installed versions.
 set -e
 if ! getent passwd etcd >/dev/null; then
     useradd --system --user-group --home-dir /var/lib/etcd --no-create-home \
@@ -36,5 +35,9 @@ systemctl daemon-reload || true
 # configured. An update leaves the units running that require the node.
 case "$1 $2" in
     "configure " | "1 ") ;;
-    *) systemctl --no-block --job-mode=ignore-requirements try-restart etcd.service varve-backup.service || true ;;
+    *)
+        for unit in $(units_allowed_to restart); do
+            systemctl --no-block --job-mode=ignore-requirements try-restart "$unit" || true
+        done
+        ;;
 esac

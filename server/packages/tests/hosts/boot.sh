@@ -28,6 +28,7 @@ echo 0 >"groups/$2/cgroup.procs"
 # It runs no service of this machine, but the journal.
 units=root/lib/systemd/system
 rm -rf "$units"/*.wants "$units-generators" root/etc/fstab root/etc/etcd root/etc/default/etcd root/var/lib/etcd
+rm -f root/usr/sbin/policy-rc.d
 mkdir "$units/sysinit.target.wants"
 ln -s ../systemd-journald.service "$units/sysinit.target.wants/"
 : >root/etc/machine-id

@@ -114,3 +114,32 @@ fn a_restore_beside_the_data_directory_is_never_ignored() {
     ));
     assert_eq!(network.run(&on_host("varvectl get foo")), "foo\nbar\n");
 }
+
+#[test]
+#[ignore = "slow"]
+fn the_package_restarts_and_stops_the_node_only_if_policy_rc_d_allows_it() {
+    let Some(network) = network(1) else {
+        return;
+    };
+    install(&network, 1, "varve_*.deb", "");
+    // A stop, or a queued restart, changes the first or the second.
+    let state = || network.run(&on_host("systemctl show -p MainPID -p Job etcd"));
+    let forbid = |unit: &str| {
+        network.run(&on_host(&format!(
+            r##"printf "#!/bin/sh\n[ \$1 != {unit} ] || exit 101\n" >/usr/sbin/policy-rc.d
+                chmod +x /usr/sbin/policy-rc.d"##
+        )))
+    };
+    let first = state();
+    forbid("etcd.service");
+    for command in ["-i varve_*.deb", "--remove varve", "-i varve_*.deb"] {
+        network.run(&on_host(&format!("dpkg {command}")));
+        assert_eq!(state(), first, "{command}");
+    }
+    forbid("varve-backup.service");
+    network.run(&on_host("dpkg -i varve_*.deb"));
+    assert_ne!(state(), first);
+    network.run(&on_host(
+        "dpkg --remove varve; if systemctl is-active etcd; then exit 1; fi",
+    ));
+}
