@@ -532,6 +532,13 @@ pub(crate) const AUDIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// nanoseconds, but was probably meant as seconds.
 pub(crate) const SHORTEST_MEANT_DURATION: Duration = Duration::from_millis(10);
 
+// The trial node of a move.
+
+/// Time for the requests of a trial node. Both of its starts fit into the time that a unit gets to answer.
+pub(crate) const TRIAL_NODE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Size of the value that a trial node stores. Long values take other paths to the disk and to a socket.
+pub(crate) const TRIAL_VALUE_BYTES: usize = 256 << 10;
+
 // Relations between the constants.
 
 const fn is_shorter(one: Duration, other: Duration) -> bool {

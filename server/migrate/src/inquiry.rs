@@ -3,6 +3,7 @@
 //! systemd runs a temporary copy of the unit's section `[Service]`, with [`VARIABLE`] set. The node reads
 //! its settings as at any start, prints an [`Answer`], and exits. So the answer holds for any form of
 //! unit, environment file, wrapper and config file. The unit's own process keeps running.
+//! Beside a running etcd, the node first serves from an empty store, under the unit's system call filter.
 
 use std::fs;
 use std::io::Write;
@@ -28,6 +29,7 @@ RemainAfterExit=no
 Restart=no
 RestartForceExitStatus=
 WatchdogSec=0
+LimitCORE=0
 ExecCondition=
 ExecStartPre=
 ExecStartPost=
@@ -164,15 +166,19 @@ impl<'n> Inquiry<'n> {
                 refuse!("unit {name} cannot start without {path}. Put that file back");
             }
         }
+        let advice =
+            format!("add the line `SystemCallFilter=@system-service` with `systemctl edit {name}`");
         if copy.property("ExecMainStatus")? == Signal::SYS.as_raw().to_string() {
-            refuse!(
-                "the system call filter of unit {name} kills Varve: add the line \
-                 `SystemCallFilter=@system-service` with `systemctl edit {name}`"
-            );
+            refuse!("the system call filter of unit {name} kills Varve: {advice}");
         }
+        // With `SystemCallErrorNumber=`, a forbidden call looks like any other failure.
+        let hint = match self.unit.property("SystemCallFilter")?.as_str() {
+            "" | "~" => String::new(),
+            _ => format!("\nIf the unit's system call filter is the cause, {advice}"),
+        };
         match said.trim() {
-            "" => refuse!("unit {name} cannot start Varve:\n{}", copy.journal()),
-            said => refuse!("unit {name} cannot start this release of Varve:\n{said}"),
+            "" => refuse!("unit {name} cannot start Varve:\n{}{hint}", copy.journal()),
+            said => refuse!("unit {name} cannot start this release of Varve:\n{said}{hint}"),
         }
     }
 }

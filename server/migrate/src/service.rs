@@ -81,6 +81,9 @@ impl Unit<'_> {
     }
 
     /// Returns those of `calls` that the unit's `SystemCallFilter=` forbids.
+    #[deprecated(
+        note = "no list of calls is complete: run the node in the unit, as `Inquiry` does"
+    )]
     pub fn forbidden_calls<'c>(self, calls: &[&'c str]) -> Result<Vec<&'c str>> {
         let filter = self.property("SystemCallFilter")?;
         let denies = filter.is_empty() || filter.starts_with('~');

@@ -8,11 +8,12 @@ use varve_migrate::inquiry::Answer;
 use varve_migrate::service::Variables;
 use varve_raft::layout::has_unused_restore;
 
-use super::rehearsal;
 use super::takeover::etcd_dir;
+use super::{rehearsal, trial_node};
 use crate::config::Config;
 
-/// Prints the settings that `arguments` and `variables` have resulted in.
+/// Prints the settings that `arguments` and `variables` have resulted in. Beside a running etcd, first
+/// tries to run a node, and fails if that does not work.
 pub(crate) fn answer(
     config: &Config,
     arguments: Vec<String>,
@@ -21,7 +22,12 @@ pub(crate) fn answer(
     let mut obstacles = None;
     if etcd_dir(config).is_in_use() {
         let runtime = tokio::runtime::Runtime::new()?;
-        obstacles = Some(runtime.block_on(rehearsal::run(config, &[], &[])).problems);
+        let problems = runtime.block_on(rehearsal::run(config, &[], &[])).problems;
+        if problems.is_empty() {
+            let tried = runtime.block_on(trial_node::run(config));
+            tried.map_err(|error| io::Error::other(format!("a trial node has failed: {error}")))?;
+        }
+        obstacles = Some(problems);
     }
     let answer = Answer {
         arguments,

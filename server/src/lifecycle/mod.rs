@@ -11,7 +11,7 @@
 //! [`orphans`] removes zombies.
 //! `takeover` replaces a member of etcd, and [`rehearsal`] tries that start beforehand. `own_urls` keeps a
 //! copy of a member away from its cluster. [`open_files`] and `address_space` deal with the limits of
-//! the process. `inquiry` tells a tool the settings of a start.
+//! the process. `inquiry` tells a tool the settings of a start, after a `trial_node` has run.
 
 pub(crate) mod address_space;
 mod agreement;
@@ -43,4 +43,5 @@ pub mod storage;
 mod supervision;
 pub mod systemd;
 mod takeover;
+mod trial_node;
 mod v2_prefix;

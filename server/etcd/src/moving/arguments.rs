@@ -62,6 +62,9 @@ pub(super) enum MoveCommand {
     /// A part of `check` that needs a process of its own
     #[command(hide = true)]
     Rehearse(RehearsalArgs),
+    /// Prints the quota that etcd's flags give Varve
+    #[command(hide = true)]
+    Quota(HostArgs),
 }
 
 #[derive(Args)]
@@ -112,9 +115,6 @@ pub(super) struct RehearsalArgs {
     /// The engine of the copy
     #[arg(long)]
     pub(super) engine: Option<String>,
-    /// The most that the data can count for the quota
-    #[arg(long)]
-    pub(super) data_bytes: u64,
     /// The number of keys in the layout of etcd's --experimental-enable-v2v3
     #[arg(long)]
     pub(super) v2v3_keys: usize,

@@ -1,6 +1,7 @@
 //! `move check`: reports everything that would not carry over from etcd to Varve, and rehearses the
 //! node's startup. It changes nothing.
 
+use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -28,7 +29,7 @@ const ENTRY_BYTES: u64 = 48;
 const KEY_SPACE_FACTOR: u64 = 3;
 
 /// Prints each finding of the check. Fails if a finding prevents the move. `engine` is the storage
-/// engine of the copy, if there is one.
+/// engine of the copy, if there is one. Without a copy, the check loads a snapshot itself.
 pub(super) fn run(access: &Access, host: &HostArgs, engine: Option<&str>) -> Result<()> {
     let dir = host.dir();
     let identity = dir.identity()?;
@@ -38,7 +39,8 @@ pub(super) fn run(access: &Access, host: &HostArgs, engine: Option<&str>) -> Res
     let mut check = Check::default();
     check.cluster(&etcd, &status, &members)?;
     let keys = check.keys(&etcd)?;
-    check.files(&dir, &status, &keys)?;
+    check.files(&dir)?;
+    let has_room = check.room(&dir, &status, &keys)?;
     let urls = |is_own| {
         let chosen = (members.iter()).filter(|it| (it.id == identity.member_id) == is_own);
         chosen.flat_map(|it| it.peer_urls.clone()).collect()
@@ -46,13 +48,15 @@ pub(super) fn run(access: &Access, host: &HostArgs, engine: Option<&str>) -> Res
     let found = rehearsal::start(&RehearsalArgs {
         host: host.clone(),
         engine: engine.map(str::to_owned),
-        data_bytes: status.db_size_in_use.unsigned_abs() + keys.leased,
         v2v3_keys: check.v2v3_keys,
         own_url: urls(true),
         other_url: urls(false),
     })?;
     found.notes.iter().for_each(|note| say!("note: {note}"));
     found.problems.iter().for_each(|text| check.problem(text));
+    if engine.is_none() && has_room && check.problems == 0 {
+        check.load(&etcd, host)?;
+    }
     if check.problems > 0 {
         refuse!(
             "found {}; nothing was changed",
@@ -71,6 +75,7 @@ pub(super) fn run(access: &Access, host: &HostArgs, engine: Option<&str>) -> Res
 struct KeyBytes {
     all: u64,
     /// The bytes of the entries that attach keys to their leases. etcd's file has no such entries.
+    /// etcd 3.7 does not report them, so only a loaded snapshot shows all of them.
     leased: u64,
 }
 
@@ -167,7 +172,7 @@ impl Check {
         Ok(bytes)
     }
 
-    fn files(&mut self, dir: &EtcdDir, status: &StatusResponse, keys: &KeyBytes) -> Result<()> {
+    fn files(&mut self, dir: &EtcdDir) -> Result<()> {
         match dir.v2_keys() {
             Ok(0) => {}
             Ok(count) => self.problem(&format!(
@@ -182,11 +187,18 @@ impl Check {
                 "etcd runs as user {owner}: run the move as that one, or as root"
             ));
         }
+        Ok(())
+    }
+
+    /// Reports if a copy would not fit on the disk. Returns whether there is room for it even beside an
+    /// earlier copy.
+    fn room(&mut self, dir: &EtcdDir, status: &StatusResponse, keys: &KeyBytes) -> Result<bool> {
         let snapshot = status.db_size.unsigned_abs();
         let store = status.db_size_in_use.unsigned_abs() / 2 * 3
             + KEY_SPACE_FACTOR * (keys.all + keys.leased);
         let needed = snapshot + store + RESERVE_BYTES;
-        let free = dir.free_bytes()? + bytes_in(&dir.copy());
+        let available = dir.available_bytes(needed)?;
+        let free = available + bytes_in(&dir.copy());
         if free < needed {
             self.problem(&format!(
                 "the copy needs {} in {}, which has {}: make room, for example by `etcdctl defrag`",
@@ -195,11 +207,32 @@ impl Check {
                 megabytes(free)
             ));
         } else {
-            say!(
-                "the copy needs {}, and the disk has {}",
-                megabytes(needed),
-                megabytes(free)
-            );
+            say!("the copy needs {}, which the disk has", megabytes(needed));
+        }
+        if available < needed && needed <= free {
+            say!("note: an earlier copy has that room, so only `move copy` can check the quota");
+        }
+        Ok(available >= needed)
+    }
+
+    /// Loads a snapshot, and reports if Varve rejects its content or would exceed its quota.
+    fn load(&mut self, etcd: &Etcd, host: &HostArgs) -> Result<()> {
+        let dir = host.dir();
+        let download = |file: &File| etcd.write_snapshot(file, || Ok(dir.expect_room()?));
+        let usage = match dir.try_copy(download) {
+            Err(MoveError::Migrate(error)) => {
+                self.problem(&format!("a snapshot does not load: {error}"));
+                return Ok(());
+            }
+            usage => usage?,
+        };
+        let Some(quota) = rehearsal::quota(host)? else {
+            return Ok(());
+        };
+        if let Some(problem) = quota.problem(usage) {
+            self.problem(&problem);
+        } else if let Some(note) = quota.note(usage) {
+            say!("note: {note}");
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use varve_migrate::MigrateError;
 use varve_migrate::in_place::{
-    EtcdDir, EtcdIdentity, FencedState, Leases, LiveCopy, LogReview, SealState, Signal,
+    EtcdDir, EtcdIdentity, FencedState, Leases, LiveCopy, LogReview, SealState, Signal, Usage,
 };
 
 use super::arguments::{Access, HostArgs};
@@ -18,8 +18,9 @@ use super::comparison::Comparison;
 use super::error::{MoveError, Result, refuse, say};
 use super::etcd::{Etcd, snapshot_file};
 use super::events::{Messages, Spool, Watch};
-use super::purge;
+use super::quota::Quota;
 use super::signals::{Alarms, Replacer, SNAPSHOT_FENCE};
+use super::{purge, rehearsal};
 use crate::tuning::{
     COPY_SURVEY_INTERVAL, DECISION_SPREAD_PERIOD, ETCD_CALL_TIMEOUT, ETCD_RETRY_INTERVAL,
     HURRIED_BATCH_PERIOD, LOG_REVIEW_INTERVAL, SIGNAL_POLL_INTERVAL,
@@ -67,7 +68,7 @@ pub(super) fn run(
     let mut restarts = 0;
     let mut reported = String::new();
     loop {
-        match attempt(access, &dir, engine, identity, replacer, check_host) {
+        match attempt(access, host, engine, identity, replacer, check_host) {
             Ok(revision) => {
                 let decided_at = Instant::now();
                 purge::disarm(&dir.path);
@@ -113,12 +114,13 @@ fn lacks_room(error: &MoveError, dir: &EtcdDir) -> bool {
 /// switch to Varve is decided. Returns the last revision.
 fn attempt(
     access: &Access,
-    dir: &EtcdDir,
+    host: &HostArgs,
     engine: &'static str,
     identity: EtcdIdentity,
     replacer: Replacer,
     check_host: HostCheck<'_>,
 ) -> Result<i64> {
+    let dir = &host.dir();
     let mut earlier = LiveCopy::open(dir, engine)?;
     // Check for a decided switch before connecting to etcd, which has no quorum once other hosts
     // have switched.
@@ -145,6 +147,7 @@ fn attempt(
     let mut follower = Follower {
         etcd,
         dir,
+        quota: rehearsal::quota(host)?,
         member_id: identity.member_id,
         replacer,
         check_host,
@@ -223,6 +226,8 @@ fn download(etcd: &Etcd, dir: &EtcdDir, path: &Path) -> Result<()> {
 struct Follower<'e> {
     etcd: &'e Etcd,
     dir: &'e EtcdDir,
+    /// The quota that Varve will have, if its settings are known.
+    quota: Option<Quota>,
     member_id: u64,
     replacer: Replacer,
     check_host: HostCheck<'e>,
@@ -283,6 +288,7 @@ impl Follower<'_> {
         let keeps_up = self.copy.view().revision() >= self.surveyed.1;
         self.surveyed = (Instant::now(), self.etcd.revision()?);
         self.survey()?;
+        self.check_quota()?;
         self.copy.checkpoint()?;
         let is_ready = keeps_up && self.comparison.is_done();
         let lease = self.replacer.ready_lease(self.member_id);
@@ -293,12 +299,28 @@ impl Follower<'_> {
         }
         match (std::mem::replace(&mut self.is_ready, is_ready), is_ready) {
             (false, true) => {
+                if let Some(note) = self.quota.and_then(|it| it.note(self.usage())) {
+                    say!("note: {note}");
+                }
                 say!("{READY} once all hosts say so, run `varve-etcd move switch` on one of them")
             }
             (true, false) => say!("catching up with etcd"),
             _ => {}
         }
         Ok(())
+    }
+
+    fn usage(&self) -> Usage {
+        Usage::of(&self.copy.view(), self.leases.len())
+    }
+
+    /// Fails if Varve would refuse writes with the data of the copy. A restart of etcd begins a new
+    /// attempt, so the quota is that of the running etcd.
+    fn check_quota(&self) -> Result<()> {
+        match self.quota.and_then(|it| it.problem(self.usage())) {
+            Some(problem) => refuse!("{problem}"),
+            None => Ok(()),
+        }
     }
 
     fn have_users_changed(&self) -> Result<bool> {
@@ -355,6 +377,7 @@ impl Follower<'_> {
         }
         self.log.advance(self.dir, index, &mut self.leases)?;
         self.survey()?;
+        self.check_quota()?;
         let members = self.etcd.members()?;
         let mut leases = self.leases.clone();
         for member in &members {

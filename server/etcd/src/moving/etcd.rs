@@ -1,5 +1,6 @@
 //! A client for one etcd member, with the blocking calls that a move makes.
 
+use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
@@ -339,13 +340,23 @@ impl Etcd {
         output: Output,
         may_go_on: impl Fn() -> Result<()>,
     ) -> Result<()> {
+        self.write_snapshot(output.file(), may_go_on)?;
+        Ok(output.finish()?)
+    }
+
+    /// Writes a snapshot of this member to `file`. Calls `may_go_on` before each chunk.
+    pub(super) fn write_snapshot(
+        &self,
+        file: &File,
+        may_go_on: impl Fn() -> Result<()>,
+    ) -> Result<()> {
         let start = self.start::<SnapshotResponse>("Maintenance/Snapshot", EmptyRequest {});
         let (first, mut call) = self.runtime.block_on(start)?;
         let bar = progress::of_bytes(
             "downloading",
             first.remaining_bytes + first.blob.len() as u64,
         );
-        let mut file = bar.wrap_write(Paced::new(output.file()));
+        let mut file = bar.wrap_write(Paced::new(file));
         let mut next = Some(first);
         while let Some(piece) = next {
             may_go_on()?;
@@ -353,7 +364,7 @@ impl Etcd {
             next = self.runtime.block_on(soon(call.next()))?;
         }
         bar.finish_and_clear();
-        Ok(output.finish()?)
+        Ok(())
     }
 }
 

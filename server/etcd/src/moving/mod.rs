@@ -25,6 +25,7 @@ mod pages;
 mod prepare;
 mod process;
 mod purge;
+mod quota;
 mod rehearsal;
 mod signals;
 mod snapshot;
@@ -65,5 +66,6 @@ fn run(cli: MoveCli) -> Result<()> {
         MoveCommand::Undo(args) => undo::run(&access, args),
         MoveCommand::Snapshot { to } => snapshot::run(&access, &to),
         MoveCommand::Rehearse(args) => rehearsal::run(&args),
+        MoveCommand::Quota(host) => rehearsal::print_quota(&host),
     }
 }

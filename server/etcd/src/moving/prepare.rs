@@ -30,20 +30,6 @@ use super::signals::Replacer;
 use super::successor::Successors;
 use crate::tuning::{INQUIRY_TIMEOUT, SIGNAL_POLL_INTERVAL, SUCCESSOR_TIMEOUT};
 
-/// The system calls that Varve needs on all architectures, but etcd does not.
-const NEEDED_CALLS: [&str; 10] = [
-    "fstatfs",
-    "ioctl",
-    "msync",
-    "prctl",
-    "socketpair",
-    "statx",
-    "sync_file_range",
-    "sysinfo",
-    "wait4",
-    "writev",
-];
-
 pub(super) fn run(access: &Access, args: &PrepareArgs) -> Result<()> {
     let mut unit = Unit::find(&args.unit)?;
     if unit.process.shares_program() {
@@ -179,30 +165,17 @@ impl<'n> Unit<'n> {
         })
     }
 
-    /// Fails if the unit's filter forbids system calls that Varve needs.
-    fn check_calls(&self) -> Result<()> {
-        let name = self.name;
-        let forbidden = service::Unit(name)
-            .forbidden_calls(&NEEDED_CALLS)?
-            .join(" ");
-        if !forbidden.is_empty() {
-            refuse!(
-                "the system call filter of unit {name} forbids calls that Varve needs: add the line \
-                 `SystemCallFilter={forbidden}` with `systemctl edit {name}`"
-            );
-        }
-        Ok(())
-    }
-
     /// Lets systemd run the `staged` program as the restarted unit will. Fails if it could not replace
     /// etcd, or gets other settings than etcd has, because all other checks use those.
     fn check_restart(&self, staged: &Path) -> Result<()> {
         let name = self.name;
         let inquiry = Inquiry::new(service::Unit(name))?;
-        self.check_calls()?;
         let next = inquiry
             .with_program(&self.program, staged)
-            .ask(INQUIRY_TIMEOUT)?;
+            .ask(INQUIRY_TIMEOUT);
+        // A trial node that was killed leaves its files.
+        self.host.dir().remove_trial()?;
+        let next = next?;
         if let Some(what) = self.find_edit(&next)? {
             refuse!(
                 "unit {name} has {what} than its running etcd: restart etcd first. If the settings differ \
@@ -249,7 +222,7 @@ impl<'n> Unit<'n> {
         let running = self.process.program();
         let needed = fs::metadata(OWN_PROGRAM)?.len() + running.metadata()?.len() + RESERVE_BYTES;
         let shares_disk = self.folder().metadata()?.dev() == self.host.data_dir.metadata()?.dev();
-        if shares_disk && self.host.dir().free_bytes()? < needed {
+        if shares_disk && self.host.dir().available_bytes(needed)? < needed {
             let needed = megabytes(needed);
             let dir = self.host.data_dir.display();
             refuse!(

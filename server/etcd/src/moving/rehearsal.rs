@@ -1,6 +1,7 @@
 //! Rehearses the node's startup in a separate process, which has etcd's flags, user and view of the
 //! file system. The process prints one line for each finding.
 
+use std::ffi::OsString;
 use std::process::Command;
 
 use varve::config::{self, Called, Config, Invocation};
@@ -8,39 +9,23 @@ use varve::lifecycle::rehearsal::{self, Findings};
 use varve_migrate::in_place::EtcdDir;
 use varve_types::counted;
 
-use super::arguments::{OWN_PROGRAM, RehearsalArgs, flag};
-use super::check::megabytes;
+use super::arguments::{HostArgs, OWN_PROGRAM, RehearsalArgs, flag};
 use super::error::{Result, refuse};
 use super::process::{Process, file_id};
+use super::quota::Quota;
 
 const PROBLEM: &str = "problem: ";
 const NOTE: &str = "note: ";
-const HOW_TO_CHANGE: &str = "Restart etcd with other flags, or name Varve's after `move copy --`";
+pub(super) const HOW_TO_CHANGE: &str =
+    "Restart etcd with other flags, or name Varve's after `move copy --`";
 
 /// Runs the rehearsal process, and returns its findings.
 pub(super) fn start(args: &RehearsalArgs) -> Result<Findings> {
-    let dir = args.host.dir();
-    let mut command = Command::new(OWN_PROGRAM);
-    command.args(["move", "rehearse"]);
-    command.arg(flag("data-dir", std::path::absolute(&dir.path)?));
-    if let Some(path) = dir.wal_dir {
-        command.arg(flag("wal-dir", std::path::absolute(path)?));
-    }
-    command.arg(flag("data-bytes", args.data_bytes.to_string()));
-    command.arg(flag("v2v3-keys", args.v2v3_keys.to_string()));
-    command.args(args.engine.iter().map(|it| flag("engine", it)));
-    command.args(args.own_url.iter().map(|it| flag("own-url", it)));
-    command.args(args.other_url.iter().map(|it| flag("other-url", it)));
-    let output = command.arg("--").args(&args.host.flags).output()?;
-    if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        refuse!(
-            "the rehearsal of Varve's start has failed ({}): {}",
-            output.status,
-            said.trim()
-        );
-    }
-    let said = String::from_utf8_lossy(&output.stdout);
+    let mut flags = vec![flag("v2v3-keys", args.v2v3_keys.to_string())];
+    flags.extend(args.engine.iter().map(|it| flag("engine", it)));
+    flags.extend(args.own_url.iter().map(|it| flag("own-url", it)));
+    flags.extend(args.other_url.iter().map(|it| flag("other-url", it)));
+    let said = output_of("rehearse", &args.host, &flags)?;
     let of_kind = |kind| {
         let lines = said.lines().filter_map(|line| line.strip_prefix(kind));
         lines.map(str::to_owned).collect()
@@ -49,6 +34,40 @@ pub(super) fn start(args: &RehearsalArgs) -> Result<Findings> {
         problems: of_kind(PROBLEM),
         notes: of_kind(NOTE),
     })
+}
+
+/// Returns the quota that Varve will have, or `None` if its settings are unknown.
+pub(super) fn quota(host: &HostArgs) -> Result<Option<Quota>> {
+    Ok(output_of("quota", host, &[])?.trim().parse().ok())
+}
+
+/// Runs a hidden command of `move` in a process of its own, and returns its output.
+fn output_of(name: &str, host: &HostArgs, flags: &[OsString]) -> Result<String> {
+    let dir = host.dir();
+    let mut command = Command::new(OWN_PROGRAM);
+    command.args(["move", name]).args(flags);
+    command.arg(flag("data-dir", std::path::absolute(&dir.path)?));
+    if let Some(path) = dir.wal_dir {
+        command.arg(flag("wal-dir", std::path::absolute(path)?));
+    }
+    let output = command.arg("--").args(&host.flags).output()?;
+    if !output.status.success() {
+        let said = String::from_utf8_lossy(&output.stderr);
+        refuse!(
+            "the rehearsal of Varve's start has failed ({}): {}",
+            output.status,
+            said.trim()
+        );
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Runs the main function of the process that reports the quota.
+pub(super) fn print_quota(host: &HostArgs) -> Result<()> {
+    if let Some(config) = settings(&host.dir(), &host.flags, &mut Findings::default())? {
+        println!("{}", Quota::of(&config));
+    }
+    Ok(())
 }
 
 /// Runs the main function of the rehearsal process.
@@ -70,7 +89,6 @@ fn rehearse(args: &RehearsalArgs, found: &mut Findings) -> Result<()> {
         return Ok(());
     };
     found.notes.extend_from_slice(&config.warnings);
-    check_quota(args.data_bytes, config.quota_bytes, found);
     if args.v2v3_keys > 0 && rehearsal::names_v2_prefix(&config) {
         found.problems.push(format!(
             "the v2 API has {} under --experimental-enable-v2v3, in a layout that Varve's /v2 does not read: \
@@ -149,24 +167,4 @@ fn settings(dir: &EtcdDir, given: &[String], found: &mut Findings) -> Result<Opt
 fn names_files(flag: &str) -> bool {
     let name = flag.split('=').next().unwrap_or_default();
     name.starts_with('-') && ["data-dir", "config-file"].contains(&name.trim_start_matches('-'))
-}
-
-/// Checks that `bytes`, the most that the data can count against the quota, fits into `quota`. A
-/// quota of 0 means no limit.
-fn check_quota(bytes: u64, quota: u64, found: &mut Findings) {
-    let counts = format!(
-        "the data counts up to {} of a quota of {}",
-        megabytes(bytes),
-        megabytes(quota)
-    );
-    let advice = format!("give Varve --quota-backend-bytes={}", 2 * bytes);
-    if (1..bytes).contains(&quota) {
-        found
-            .problems
-            .push(format!("{counts}: {advice}. {HOW_TO_CHANGE}"));
-    } else if (1..2 * bytes).contains(&quota) {
-        found.notes.push(format!(
-            "{counts}, so old revisions may be compacted early. To keep them, {advice}"
-        ));
-    }
 }

@@ -345,10 +345,15 @@ fn snapshot<E: From<MigrateError>>(
 ) -> Result<Database, E> {
     let path = dir.copy().join("snapshot");
     download(&path)?;
-    if !verify(&path)? {
-        return Err(damaged(&path, "the snapshot has no checksum").into());
-    }
-    let database = Database::open(&path)?;
+    let database = open_snapshot(&path)?;
     remove(&path)?;
     Ok(database)
+}
+
+/// Opens a downloaded snapshot. Fails unless it has a valid checksum.
+pub(super) fn open_snapshot(path: &Path) -> Result<Database> {
+    if !verify(path)? {
+        return Err(damaged(path, "the snapshot has no checksum"));
+    }
+    Database::open(path)
 }

@@ -16,6 +16,9 @@ use crate::etcd::wal::{EtcdIdentity, Tail, UnfencedChange, log_files};
 use crate::import::auth::EtcdAuth;
 use crate::import::{SNAP_DIR, nodes};
 
+/// The directory below a `--wal-dir` that has etcd's log after the takeover.
+pub(super) const KEPT_LOG: &str = "etcd";
+
 /// The data directory of a current or former etcd member.
 #[derive(Debug, Clone)]
 pub struct EtcdDir {
@@ -78,7 +81,9 @@ impl EtcdDir {
     /// `None` if `--wal-dir` is unset or inside the directory `member`.
     pub(super) fn outer_log(&self) -> Option<(&Path, PathBuf)> {
         let dir = self.wal_dir.as_deref()?;
-        self.inner_log().is_none().then(|| (dir, dir.join("etcd")))
+        self.inner_log()
+            .is_none()
+            .then(|| (dir, dir.join(KEPT_LOG)))
     }
 
     /// Returns whether the directory `member` holds etcd's files.

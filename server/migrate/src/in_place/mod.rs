@@ -6,6 +6,7 @@
 //! | `member.move` | the [`LiveCopy`], until the takeover |
 //! | `member.etcd` | the member of etcd, after the takeover |
 //! | `member.undo` | the member of Varve, from an undo until etcd takes writes again |
+//! | `member.trial` | the files of a trial, for a moment |
 //!
 //! `varve-etcd move` fills the copy, and seals it while etcd is [fenced](Signal). The node then
 //! [takes over](EtcdDir::take_over) at its start. It makes the copy itself if `etcdutl snapshot restore` has
@@ -28,6 +29,7 @@ mod copy;
 mod directory;
 mod log_review;
 mod record;
+mod rename;
 mod room;
 mod takeover;
 mod trial;
@@ -37,6 +39,7 @@ pub use self::copy::{FencedState, LiveCopy};
 pub use self::directory::{EtcdDir, SealState};
 pub use self::log_review::LogReview;
 pub use self::room::RESERVE_BYTES;
+pub use self::trial::Usage;
 pub use self::undo::GivenWay;
 pub use crate::etcd::signal::Signal;
 pub use crate::etcd::wal::EtcdIdentity;

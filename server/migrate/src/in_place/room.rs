@@ -2,6 +2,9 @@
 
 use std::path::Path;
 
+use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::disk::{self, Disk};
+
 use super::copy::clear;
 use super::directory::EtcdDir;
 use crate::error::{MigrateError, Result, io_failed};
@@ -15,6 +18,11 @@ impl EtcdDir {
     /// Returns the free space of the data directory.
     pub fn free_bytes(&self) -> Result<u64> {
         free_bytes(&self.path)
+    }
+
+    /// Returns how many of `wanted` bytes the data directory has room for, also under a disk quota.
+    pub fn available_bytes(&self, wanted: u64) -> Result<u64> {
+        available_bytes(&self.path, wanted)
     }
 
     /// Fails if less than [`RESERVE_BYTES`] are free. Call this before each write to the copy.
@@ -33,8 +41,14 @@ impl EtcdDir {
     }
 }
 
-pub(super) fn free_bytes(dir: &Path) -> Result<u64> {
+pub(super) fn available_bytes(dir: &Path, wanted: u64) -> Result<u64> {
+    Ok(free_bytes(dir)?.min(disk::available_bytes(dir, wanted)))
+}
+
+/// Returns the free space without the reserve for root, because etcd may run as another user.
+fn free_bytes(dir: &Path) -> Result<u64> {
     let space = rustix::fs::statvfs(dir).map_err(std::io::Error::from);
     let space = space.map_err(io_failed("find the free space of", dir))?;
-    Ok(space.f_bavail.saturating_mul(space.f_frsize))
+    let reported = space.f_bavail.saturating_mul(space.f_frsize);
+    Ok(reported.min(PsyncDisk.free_bytes(dir)))
 }

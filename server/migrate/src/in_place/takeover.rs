@@ -19,6 +19,7 @@ use varve_raft::{Joining, Loaded, MEMBER_FILE, Member, Membership};
 use super::copy::{LiveCopy, clear, config_of, give_to_owner_of};
 use super::directory::{EtcdDir, SealState, remove};
 use super::record::{MoveRecord, Seal};
+use super::rename::rename_dir;
 use super::undo::UNDONE_LOG;
 use crate::bbolt::Database;
 use crate::error::{Result, io_failed, refuse};
@@ -31,6 +32,7 @@ impl EtcdDir {
     /// Converts the directory for Varve if it has a sealed copy, or a restored etcd that has never
     /// run. Returns lines for the node's log. Leaves any other directory unchanged.
     pub fn take_over(&self, engine: &'static str) -> Result<Vec<String>> {
+        self.recover_renames()?;
         let mut notes = Vec::new();
         if self.undone().exists() && self.kept().exists() && !self.member().exists() {
             refuse!("`varve-etcd move undo` was interrupted: run it again");
@@ -56,7 +58,7 @@ impl EtcdDir {
             && let Some(seal) = &record.seal
         {
             self.complete(&record, seal, engine, &mut notes)?;
-            put_in_place(&self.copy(), &self.member())?;
+            rename_dir(&self.copy(), &self.member())?;
             notes.push(format!(
                 "took over from etcd at revision {}. Its files stay in {}",
                 seal.revision,
@@ -92,19 +94,20 @@ impl EtcdDir {
         if !self.undone().join(MEMBER_FILE).exists() {
             // The takeover was interrupted before the undo, so these files are still a copy and not
             // yet a member.
-            return Ok(put_in_place(&self.undone(), &self.copy())?);
+            return rename_dir(&self.undone(), &self.copy());
         }
         if let Some((dir, kept)) = self.outer_log() {
             move_etcds_log(dir, &kept)?;
             move_varves_log(&dir.join(UNDONE_LOG), dir)?;
         }
-        Ok(put_in_place(&self.undone(), &self.member())?)
+        rename_dir(&self.undone(), &self.member())
     }
 
     fn copy_if_restored(&self, engine: &'static str, notes: &mut Vec<String>) -> Result<()> {
         let Some(members) = self.restored_members() else {
             return Ok(());
         };
+        self.try_renames()?;
         let database = Database::open(&self.database())?;
         let (mut copy, found) = LiveCopy::load(self, engine, &database, clear(self)?, &|| Ok(()))?;
         notes.extend(found);
@@ -160,7 +163,7 @@ impl EtcdDir {
         if let Some((_, kept)) = self.outer_log() {
             make_room(&kept)?;
         }
-        Ok(put_in_place(&self.member(), &self.kept())?)
+        rename_dir(&self.member(), &self.kept())
     }
 
     /// Turns the sealed copy into a Varve member. A log from an earlier attempt is deleted, which
@@ -234,7 +237,7 @@ fn make_room(kept: &Path) -> Result<()> {
     if kept.exists()
         && let Some(free) = names.find(|name| !name.exists())
     {
-        put_in_place(kept, &free)?;
+        rename_dir(kept, &free)?;
     }
     Ok(())
 }

@@ -14,11 +14,11 @@ use varve_types::MAX_LEASE_TTL;
 
 use super::directory::{EtcdDir, remove};
 use super::record::{self, MoveRecord};
+use super::rename::rename_dir;
 use super::takeover::{move_etcds_log, move_varves_log};
 use crate::Source;
 use crate::error::{Result, io_failed, refuse};
 use crate::etcd::wal::EtcdIdentity;
-use crate::new_member::put_in_place;
 
 /// The directory below a `--wal-dir` that has the log of `member.undo`.
 pub(super) const UNDONE_LOG: &str = "varve";
@@ -60,6 +60,7 @@ impl EtcdDir {
     /// Restores etcd's files in the directory, and keeps Varve's. `is_decided` is true if etcd's
     /// write fence has been lifted, which makes the undo final.
     pub fn give_way(&self, is_decided: bool) -> Result<GivenWay> {
+        self.recover_renames()?;
         if self.wal_dir.is_none() && self.kept().exists() && !self.kept().join("wal").exists() {
             refuse!("this etcd had a --wal-dir: give it here, too");
         }
@@ -79,7 +80,7 @@ impl EtcdDir {
             move_etcds_log(&kept, dir)?;
             remove(&kept)?;
         }
-        put_in_place(&self.kept(), &self.member())?;
+        rename_dir(&self.kept(), &self.member())?;
         Ok(GivenWay::Now)
     }
 
@@ -109,7 +110,7 @@ impl EtcdDir {
             if MoveRecord::read(&self.copy())?.is_none_or(|record| !record.is_taken) {
                 refuse!("{path} has lost its member, so nothing shows that Varve took no write");
             }
-            put_in_place(&self.copy(), &self.undone())?;
+            rename_dir(&self.copy(), &self.undone())?;
             return Ok(None);
         }
         let lock = File::open(self.member().join(LOCK_FILE));
@@ -138,7 +139,7 @@ impl EtcdDir {
             let others = others.flat_map(|it| it.client_urls.clone()).collect();
             return Ok(Some(GivenWay::NotYet { etcd, others }));
         }
-        put_in_place(&self.member(), &self.undone())?;
+        rename_dir(&self.member(), &self.undone())?;
         Ok(None)
     }
 }

@@ -138,7 +138,6 @@ fn a_switch_fails_with_the_way_back_if_varve_does_not_start() {
         ),
         ("User=nobody", "unit etcd"),
         ("ReadOnlyPaths=/var/lib/etcd", "could not start Varve"),
-        ("SystemCallFilter=~sysinfo", "SystemCallFilter=sysinfo"),
     ] {
         let edit = format!(
             "cp site.env /etc; mkdir -p {DROP_IN}; echo '[Service]\n{lines}' >{DROP_IN}/a.conf; systemctl daemon-reload"
@@ -318,4 +317,25 @@ fn a_host_is_not_prepared_after_an_edit_that_its_running_etcd_has_not_read() {
     }
     let comment = format!("echo '# A comment' >>/etc/a.env; {prepare}");
     assert_has(&site.on(1, &comment).unwrap(), "ready: ");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_host_is_prepared_only_if_a_node_works_under_the_system_call_filter_of_its_unit() {
+    let Some(site) = Site::start(1, "", "") else {
+        return;
+    };
+    let [prepare, switch] = commands(WITH_SYSTEMD);
+    let edit = |lines: &str| {
+        format!("mkdir -p {DROP_IN}; echo '[Service]\n{lines}' >{DROP_IN}/a.conf; {prepare}")
+    };
+    let advice = "SystemCallFilter=@system-service";
+    for calls in ["fallocate", "sync_file_range", "ftruncate", "accept4:EPERM"] {
+        let said = site.on(1, &edit(&format!("SystemCallFilter=~{calls}")));
+        assert_has(&said.unwrap_err(), advice);
+        site.on(1, "test ! -e /var/lib/etcd/member.trial").unwrap();
+    }
+    let advised = edit(&format!("SystemCallFilter=@basic-io\n{advice}"));
+    site.on(1, &advised).unwrap();
+    assert_has(&site.switch(&switch).unwrap(), "Varve serves");
 }

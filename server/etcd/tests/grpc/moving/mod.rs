@@ -182,11 +182,15 @@ fn move_check_reports_each_obstacle_to_the_migration_and_changes_nothing() {
     };
     site.on_host(0, "check")
         .succeeds_with("no effect of --max-wals");
-    site.ctl(&format!("put {} v", "k".repeat(17_000)));
+    let long_key = "k".repeat(17_000);
+    site.ctl(&format!("put {long_key} v"));
+    site.ctl(&format!("del {long_key}"));
+    site.on_host(0, "check").fails_with("does not load");
+    site.ctl(&format!("put {long_key} v"));
     site.ctl("member add late --learner --peer-urls http://127.0.0.1:1");
     for (flags, text) in [
         ("--proxy on", "Varve refuses the flags"),
-        ("--quota-backend-bytes 1000", "--quota-backend-bytes="),
+        ("--force-new-cluster", "would remove the other members"),
     ] {
         let said = site
             .on_host(0, &format!("copy -- {flags}"))

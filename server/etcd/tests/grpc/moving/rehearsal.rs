@@ -103,15 +103,42 @@ fn move_copy_rejects_flags_that_varve_cannot_start_with_and_a_failed_start_keeps
 
 #[test]
 #[ignore = "needs etcd"]
-fn move_check_fails_if_etcds_member_directory_is_a_mount_point() {
-    let Some(mut site) = Site::prepare(1, &[]) else {
+fn move_check_fails_if_etcds_member_directory_is_or_has_a_mount_point() {
+    for below in ["", "snap"] {
+        let Some(mut site) = Site::prepare(1, &[]) else {
+            return;
+        };
+        let Some(_mount) = Mount::at(site.cluster.members[0].files().join(below)) else {
+            return;
+        };
+        site.start_etcd();
+        site.on_host(0, "check").fails_with("is a mount point");
+        site.ctl("put still 1");
+    }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn the_check_and_a_ready_copy_fail_if_varve_would_exceed_the_quota_that_etcd_keeps() {
+    let flags = [
+        "--quota-backend-bytes=1500000",
+        "--auto-compaction-retention=10h",
+    ];
+    let Some(site) = Site::start(1, &flags) else {
         return;
     };
-    let Some(_mount) = Mount::at(site.cluster.members[0].files()) else {
-        return;
-    };
-    site.start_etcd();
-    site.on_host(0, "check").fails_with("is a mount point");
+    site.on_host(0, "check").succeeds_with("can move");
+    let copy = site.copy(0);
+    copy.wait_for(READY);
+    // Varve counts a key for its history too, and etcd has it only once.
+    for number in 0..52 {
+        site.ctl(&format!("put {number}{} 1", "k".repeat(15_500)));
+    }
+    copy.fails_with("would soon refuse writes");
+    site.on_host(0, "check")
+        .fails_with("would soon refuse writes");
+    site.on_host(0, "check -- --early-compaction")
+        .succeeds_with("may be compacted early");
     site.ctl("put still 1");
 }
 
