@@ -11,6 +11,12 @@ use crate::mutations::{Mutation, is_on};
 /// The cost of looking up a key's old version, in scanned entries, as charged to a range read's work budget.
 const LOOKUP_ENTRIES: usize = 8;
 
+#[cfg(test)]
+thread_local! {
+    /// The number of entries that this thread has charged to any budget.
+    pub(super) static ENTRIES_READ: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// The entries and bytes that a scan step may still read.
 #[derive(Debug)]
 pub(super) struct StepBudget {
@@ -59,6 +65,8 @@ impl StepBudget {
 
     /// Charges one entry of `bytes` bytes to the budget.
     pub(super) fn spend(&mut self, bytes: usize) {
+        #[cfg(test)]
+        ENTRIES_READ.set(ENTRIES_READ.get() + 1);
         self.entries = self.entries.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(bytes);
         self.is_used = true;

@@ -52,8 +52,25 @@ pub(super) fn version_at<'r>(
     target: Revision,
 ) -> Result<Option<Version<'r>>> {
     match read.get(LATEST, key)? {
-        Some(head) => from_head(read, LATEST, key, head, target),
-        None => version_of_deleted(read, key, target),
+        Some(head) => from_head(read, LATEST, key, head, target, true),
+        None => version_of_deleted(read, key, target, true),
+    }
+}
+
+/// Returns the same version as [`version_at`], but reads no other version's value. Unless it
+/// `needs_value`, the version may have only the beginning of its own.
+fn peek_version_at<'r>(
+    read: &'r dyn Read,
+    key: &[u8],
+    target: Revision,
+    needs_value: bool,
+) -> Result<Option<Version<'r>>> {
+    let suffices = |bytes: &[u8]| {
+        VersionRecord::decode(bytes).is_some_and(|head| !needs_value || head.modified > target)
+    };
+    match peek(read, LATEST, key, suffices)? {
+        Some(head) => from_head(read, LATEST, key, head.bytes, target, needs_value),
+        None => version_of_deleted(read, key, target, needs_value),
     }
 }
 
@@ -62,12 +79,15 @@ fn version_of_deleted<'r>(
     read: &'r dyn Read,
     key: &[u8],
     target: Revision,
+    needs_value: bool,
 ) -> Result<Option<Version<'r>>> {
     if let Some(head) = unswept(read, key, target)? {
-        return from_head(read, LATEST, key, head, target);
+        return from_head(read, LATEST, key, head, target, needs_value);
     }
     let tombstone = read.get(DEAD, key)?;
-    tombstone.map_or(Ok(None), |head| from_head(read, DEAD, key, head, target))
+    tombstone.map_or(Ok(None), |head| {
+        from_head(read, DEAD, key, head, target, needs_value)
+    })
 }
 
 fn from_head<'r>(
@@ -76,10 +96,11 @@ fn from_head<'r>(
     key: &[u8],
     bytes: Cow<'r, [u8]>,
     target: Revision,
+    needs_value: bool,
 ) -> Result<Option<Version<'r>>> {
     let head = decode(tree, key, &bytes)?;
     if head.modified > target {
-        return older_version(read, key, &head, target);
+        return older_version(read, key, &head, target, needs_value);
     }
     Ok(Some(Version {
         bytes,
@@ -88,12 +109,14 @@ fn from_head<'r>(
 }
 
 /// Returns the version of `key` that was the newest at `target`. The search starts at `newer`, a
-/// version of the key that was written after `target`.
+/// version of the key that was written after `target`. Unless the caller `needs_value`, the result may
+/// have only the beginning of its value.
 pub(super) fn older_version<'r>(
     read: &'r dyn Read,
     key: &[u8],
     newer: &VersionRecord<'_>,
     target: Revision,
+    needs_value: bool,
 ) -> Result<Option<Version<'r>>> {
     let mut step = next_step(newer, target)
         .ok_or_else(|| MvccError::damaged(LATEST, key, "invalid anchors"))?;
@@ -117,7 +140,7 @@ pub(super) fn older_version<'r>(
             continue;
         }
         let record_at = found.bytes.len() - change.undo.len();
-        let bytes = whole_unless(read, UNDO_LOG, &log_key, found, |_| false)?.bytes;
+        let bytes = whole_unless(read, UNDO_LOG, &log_key, found, |_| !needs_value)?.bytes;
         return Ok(Some(Version { bytes, record_at }));
     }
 }
@@ -231,7 +254,7 @@ pub(super) fn walk_at(
     }
     let target = Revision::last_of(revision);
     if let KeyRange::One(key) = range {
-        let version = version_at(read, key, target)?;
+        let version = peek_version_at(read, key, target, way.needs_values)?;
         if let Some(record) = live_record(version.as_ref()) {
             let _ = visit(key, &record)?;
         }
@@ -356,7 +379,7 @@ impl OldWalk<'_, '_> {
         let is_forward = way.direction == Direction::Forward;
         way.scan_latest(read, bounds, &mut |key, head, value_bytes| {
             while let Some(deleted) = dead.next_if(|deleted| (*deleted < key) == is_forward) {
-                let version = version_of_deleted(read, deleted, target)?;
+                let version = version_of_deleted(read, deleted, target, true)?;
                 if self.pass_old(deleted, version)?.is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
@@ -364,11 +387,11 @@ impl OldWalk<'_, '_> {
             if head.modified <= target {
                 self.pass(key, Some(head), value_bytes)
             } else {
-                self.pass_old(key, older_version(read, key, head, target)?)
+                self.pass_old(key, older_version(read, key, head, target, true)?)
             }
         })?;
         while let Some(deleted) = dead.next().filter(|_| self.end.is_none()) {
-            let _ = self.pass_old(deleted, version_of_deleted(read, deleted, target)?)?;
+            let _ = self.pass_old(deleted, version_of_deleted(read, deleted, target, true)?)?;
         }
         Ok(())
     }

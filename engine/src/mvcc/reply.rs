@@ -204,7 +204,8 @@ fn op_bytes(op: &RequestOp<'_>, value_bytes: usize, of_key: &KeyBytes<'_>) -> us
             _ => MAX_REPLY_BYTES,
         },
         RequestOp::Range(range) if !range.count_only => {
-            let one = one(if range.keys_only { 0 } else { value_bytes });
+            let holds_values = super::range::holds_values(range);
+            let one = one(if holds_values { value_bytes } else { 0 });
             match range.range() {
                 KeyRange::One(key) if !range.keys_only && range.revision <= 0 => of_key(key),
                 KeyRange::One(_) => one,

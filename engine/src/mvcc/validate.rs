@@ -4,7 +4,7 @@
 //! a setting of a member, and all members must apply the same commands. Everything else
 //! is checked again when a command is applied.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use varve_types::{
     ApiError, ClusterVersion, Command, Compare, DeleteRangeRequest, MAX_LEASE_TTL,
@@ -43,7 +43,7 @@ pub fn least_version(command: &Command<'_>) -> ClusterVersion {
     let is_new = |ops: &[RequestOp<'_>]| {
         let mut puts = None;
         let mut cleared = None::<&[u8]>;
-        let mut leases = Vec::new();
+        let mut leases = BTreeSet::new();
         let mut left: Vec<_> = ops.iter().collect();
         while let Some(op) = left.pop() {
             match op {

@@ -46,7 +46,7 @@ impl View {
             if visit(record.modified, kv).is_break() || is_last {
                 break;
             }
-            next = older_version(read, key, &record, record.modified.previous())?;
+            next = older_version(read, key, &record, record.modified.previous(), true)?;
         }
         Ok(())
     }

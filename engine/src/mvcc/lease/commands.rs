@@ -6,7 +6,7 @@ use super::{
     ENDED, LeaseChange, belongs_to_key, check_new, key_from, lease_hash, lease_key, leased_key,
     scan_keys, stored_ttl,
 };
-use crate::backend::{break_if, successor};
+use crate::backend::{Read, break_if, successor};
 use crate::mvcc::entries::range_sums;
 use crate::mvcc::error::Result;
 use crate::mvcc::reply::ReplyBudget;
@@ -22,6 +22,40 @@ const MAX_KEYS_PER_COMMAND: usize = 10_000;
 const KEYS_PER_ROOM_CHECK: usize = 64;
 /// The bytes of pages that the deletion of [`KEYS_PER_ROOM_CHECK`] scattered keys may write.
 const ROOM_BYTES: usize = 1 << 20;
+
+/// The bytes of keys that the end of a lease holds in memory at a time.
+const CHUNK_BYTES: usize = 4 << 20;
+
+/// Consecutive keys of a lease.
+pub(in crate::mvcc) struct KeyChunk {
+    pub(in crate::mvcc) keys: Vec<Vec<u8>>,
+    /// The key that follows them, if there is one.
+    next: Option<Vec<u8>>,
+}
+
+impl KeyChunk {
+    /// Reads up to `count` keys of a lease from `from` on. Stops early at [`CHUNK_BYTES`].
+    pub(in crate::mvcc) fn read(
+        read: &dyn Read,
+        id: i64,
+        from: &[u8],
+        count: usize,
+    ) -> Result<Self> {
+        let mut keys = Vec::new();
+        let mut next = None;
+        let mut bytes = 0;
+        scan_keys(read, id, from, &mut |key| {
+            if keys.len() < count && bytes < CHUNK_BYTES {
+                bytes += key.len();
+                keys.push(key.to_vec());
+            } else {
+                next = Some(key.to_vec());
+            }
+            break_if(next.is_some())
+        })?;
+        Ok(Self { keys, next })
+    }
+}
 
 impl BatchWriter<'_> {
     /// Moves `key` from one lease to another, where 0 means no lease. Revokes the former lease if
@@ -121,16 +155,18 @@ impl BatchWriter<'_> {
             } else {
                 *most
             };
-            let mut keys = Vec::new();
-            scan_keys(&*self.batch, id, &from, &mut |key| {
-                keys.push(key.to_vec());
-                break_if(keys.len() > count)
-            })?;
-            let next = keys.drain(count.min(keys.len())..).next();
+            let KeyChunk { keys, next } = KeyChunk::read(&*self.batch, id, &from, count)?;
             *most = most.saturating_sub(keys.len());
-            self.expire_keys(&keys, keys.len() > KEYS_PER_ROOM_CHECK || !from.is_empty())?;
+            let is_full =
+                keys.len() == MAX_KEYS_PER_COMMAND || next.is_some() && keys.len() < count;
+            // Range tombstones leave most of the work to the background.
+            if is_full && self.are_adjacent(&keys)? {
+                self.defer_runs(&keys)?;
+            } else {
+                self.expire_keys(&keys, keys.len() > KEYS_PER_ROOM_CHECK || !from.is_empty())?;
+            }
             match next {
-                Some(next) if deletes_all => from = next,
+                Some(next) if deletes_all || *most > 0 => from = next,
                 next => break next.is_some(),
             }
         };
@@ -138,12 +174,9 @@ impl BatchWriter<'_> {
         Ok(more)
     }
 
-    /// Deletes `keys`, which are live and in order. Many keys become range tombstones if they are adjacent
-    /// or the disk is full. That leaves most of the work to the background, and takes little space.
+    /// Deletes `keys`, which are live and in order. If the disk is full, many keys become range
+    /// tombstones, which take little space.
     fn expire_keys(&mut self, keys: &[Vec<u8>], are_many: bool) -> Result<()> {
-        if keys.len() == MAX_KEYS_PER_COMMAND && self.are_adjacent(keys)? {
-            return self.defer_runs(keys);
-        }
         let budget = &mut ReplyBudget::new(&self.state, false, 0);
         for (number, key) in keys.iter().enumerate() {
             if are_many && number % KEYS_PER_ROOM_CHECK == 0 && !self.has_room(ROOM_BYTES)? {

@@ -15,7 +15,7 @@
 //!   revoked when the key is deleted. If the key ends with a slash, it is a directory, and the keys
 //!   below it are deleted with it.
 
-mod commands;
+pub(super) mod commands;
 mod reads;
 
 use std::ops::{Bound, ControlFlow};

@@ -3,6 +3,8 @@
 mod count;
 mod sort;
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::ops::ControlFlow;
 
 use varve_types::{
@@ -98,8 +100,40 @@ pub(super) fn walk(
 fn walk_for(request: &RangeRequest<'_>, direction: Direction) -> Walk {
     Walk {
         direction,
-        needs_values: !request.keys_only || request.sort_target == SortTarget::Value,
+        needs_values: holds_values(request),
     }
+}
+
+/// Returns whether answering `request` takes the values of its keys, to return or to sort them.
+pub(super) fn holds_values(request: &RangeRequest<'_>) -> bool {
+    let sorts_values = request.sort_target == SortTarget::Value && !request.range_end.is_empty();
+    !request.keys_only || sorts_values
+}
+
+/// Returns whether `request` names one key, which exists and does not pass the revision filters. Reads
+/// no value, because a transaction may repeat such a request at no cost to its budget.
+fn is_filtered_out(read: &dyn Read, at: ReadAt, request: &RangeRequest<'_>) -> Result<bool> {
+    let filters = [
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+    ];
+    if filters == [0; 4] || request.count_only || !request.range_end.is_empty() {
+        return Ok(false);
+    }
+    let mut is_out = false;
+    let visit = &mut |_: &[u8], record: &VersionRecord<'_>| {
+        is_out = !passes(request, record);
+        Ok(ControlFlow::Break(()))
+    };
+    let way = Walk {
+        direction: Direction::Forward,
+        needs_values: false,
+    };
+    let budget = &mut StepBudget::unbounded();
+    walk(read, at, request.range(), None, way, budget, visit)?;
+    Ok(is_out)
 }
 
 /// Returns whether `record` passes the request's revision filters. A bound of 0 means no bound.
@@ -188,6 +222,12 @@ impl RangeCursor {
         loop {
             match &mut self.phase {
                 RangePhase::Start => {
+                    if is_filtered_out(read, at, request)? {
+                        return Ok(Some(RangeEnd {
+                            more: false,
+                            count: 1,
+                        }));
+                    }
                     self.left = max_keys(request.limit);
                     self.phase = first_phase(request);
                 }
@@ -338,25 +378,39 @@ pub(super) fn size(
     max_bytes: usize,
     reads: &mut StepBudget,
 ) -> Result<usize> {
-    if request.count_only {
+    if request.count_only || is_filtered_out(read, at, request)? {
         return Ok(0);
     }
+    let held = |key: &[u8], record: &VersionRecord<'_>| {
+        let mut kv = key_value(key, record);
+        if !holds_values(request) {
+            kv.value = &[];
+        }
+        kv.encoded_len()
+    };
+    let (direction, is_sorted) = match first_phase(request) {
+        RangePhase::Keys(direction) => (direction, false),
+        _ => (Direction::Forward, true),
+    };
+    // A sort holds up to twice as many keys as it returns, and they may be the largest of the range.
+    let most = max_keys(request.limit).saturating_mul(1 + usize::from(is_sorted));
+    let mut largest = BinaryHeap::new();
     let mut bytes = 0;
-    // Sorting holds up to twice as many keys as it returns.
-    let mut left = max_keys(request.limit).saturating_mul(1 + usize::from(sorts(request)));
     let visit = &mut |key: &[u8], record: &VersionRecord<'_>| {
         if passes(request, record) {
-            let mut kv = key_value(key, record);
-            if request.keys_only {
-                kv.value = &[];
-            }
-            bytes += kv.encoded_len();
-            left -= 1;
+            let size = held(key, record);
+            bytes += size;
+            largest.push(Reverse(size));
         }
-        Ok(break_if(left == 0 || bytes > max_bytes))
+        if largest.len() > most {
+            bytes -= largest.pop().unwrap_or_default().0;
+        }
+        Ok(break_if(
+            bytes > max_bytes || !is_sorted && largest.len() == most,
+        ))
     };
-    let forward = walk_for(request, Direction::Forward);
-    walk(read, at, request.range(), None, forward, reads, visit)?;
+    let way = walk_for(request, direction);
+    walk(read, at, request.range(), None, way, reads, visit)?;
     Ok(bytes)
 }
 

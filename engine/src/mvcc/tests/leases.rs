@@ -8,6 +8,7 @@ use varve_types::{
 };
 
 use super::super::CommandResponse;
+use super::super::lease::commands::KeyChunk;
 use super::{Bench, put};
 
 fn grant(bench: &mut Bench, id: i64, ttl: i64) -> Result<CommandResponse, ApiError> {
@@ -147,4 +148,24 @@ fn below_cluster_version_8_a_large_lease_is_revoked_in_several_commands() {
     assert_eq!(bench.dump(0), "");
     assert_eq!(bench.apply(&expire).result, DONE);
     bench.check();
+}
+
+#[test]
+fn a_lease_with_long_keys_is_read_in_chunks_and_ends_in_one_revision() {
+    for version in [ClusterVersion::SEVENTH, ClusterVersion::EIGHTH] {
+        let mut bench = Bench::new();
+        bench.version = Some(version);
+        grant(&mut bench, 5, 60).unwrap();
+        for number in 0..300 {
+            attach(&mut bench, &format!("{number:03}{}", "k".repeat(16_000)), 5);
+        }
+        let chunk = KeyChunk::read(bench.view().read(), 5, b"", 10_000).unwrap();
+        assert!(chunk.keys.len() < 300);
+        let before = bench.revision();
+        assert_eq!(revoke(&mut bench, 5), DONE);
+        assert_eq!(
+            (bench.revision(), bench.dump(0)),
+            (before + 1, String::new())
+        );
+    }
 }

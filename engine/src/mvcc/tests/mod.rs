@@ -19,6 +19,7 @@ mod snapshot_files;
 mod snapshots;
 mod steps;
 mod times;
+mod txn_costs;
 mod txn_rules;
 mod usage;
 mod watch;

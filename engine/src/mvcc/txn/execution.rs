@@ -1,7 +1,10 @@
 //! Executes a transaction that may write.
 
+use std::collections::VecDeque;
+
 use varve_types::{
-    ApiError, KeyValue, PutRequest, RequestOp, ResponseOp, Rule, TxnRequest, TxnResponse,
+    ApiError, KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, Rule,
+    TxnRequest, TxnResponse,
 };
 
 use super::rehearsal::check_ranges;
@@ -42,6 +45,9 @@ impl CheckedValues<'_> {
     }
 }
 
+/// The responses to the ranges that name a revision, in order. `None` stands for a damaged one.
+type OldRanges = VecDeque<Option<RangeResponse>>;
+
 /// Applies a transaction. If it returns an API error, nothing was written. The exception is
 /// `ReplyDropped`, for a reply in which a range was truncated.
 pub(crate) fn apply(
@@ -71,24 +77,66 @@ pub(crate) fn apply(
     let previous = path.previous_values(txn)?;
     let reserved = previous.check(&*writer.batch, &writer.state, writer.version)?;
     budget.range_bytes = budget.range_bytes.saturating_sub(reserved);
+    let mut old = OldRanges::new();
     if writer.as_etcd && writer.version.has(Rule::RehearsedTxns) {
         let room = writer.state.limits.reply_bytes.saturating_sub(reserved);
         check_ranges(&*writer.batch, &writer.state, txn, &path, room)?;
         budget.range_reads = StepBudget::unbounded();
+        if budget.wanted {
+            old = read_old_ranges(writer, txn, &path, budget).map_err(too_late)?;
+        }
     }
-    let response =
-        execute(writer, txn, &values, &mut path.steps(), budget).map_err(|error| match error {
-            // The checks have passed, so rejecting the transaction at this point would leave it
-            // half applied.
-            MvccError::Api(error) => {
-                MvccError::Check(format!("a checked transaction was refused: {error}"))
-            }
-            error => error,
-        })?;
+    let steps = &mut path.steps();
+    let response = execute(writer, txn, &values, steps, &mut old, budget).map_err(too_late)?;
     if writer.as_etcd && budget.is_cut {
         return Err(ApiError::ReplyDropped.into());
     }
     Ok(response)
+}
+
+/// Turns a refusal into a failure of the store. The checks have passed, so rejecting the transaction
+/// now would leave it half applied.
+fn too_late(error: MvccError) -> MvccError {
+    match error {
+        MvccError::Api(error) => {
+            MvccError::Check(format!("a checked transaction was refused: {error}"))
+        }
+        error => error,
+    }
+}
+
+/// Reads the ranges that name a revision, before the first write. They see none of the writes, and
+/// each would have to skip them all later.
+fn read_old_ranges(
+    writer: &BatchWriter<'_>,
+    txn: &TxnRequest<'_>,
+    path: &Path,
+    budget: &mut ReplyBudget,
+) -> Result<OldRanges> {
+    let mut old = OldRanges::new();
+    check_path(txn, &mut path.steps(), &mut |op| {
+        if let RequestOp::Range(request @ RangeRequest { revision: 1.., .. }) = op {
+            old.push_back(read_range(writer, request, budget)?);
+        }
+        Ok(())
+    })?;
+    Ok(old)
+}
+
+/// Returns the response to a range, or `None` if a value is damaged.
+fn read_range(
+    writer: &BatchWriter<'_>,
+    request: &RangeRequest<'_>,
+    budget: &mut ReplyBudget,
+) -> Result<Option<RangeResponse>> {
+    let at = ReadAt::new(request.revision, &writer.state, writer.wrote())?;
+    match read_within(&*writer.batch, at, request, budget) {
+        Err(MvccError::Backend(error)) if writer.as_etcd && error.is_damage() => {
+            budget.is_damaged = true;
+            Ok(None)
+        }
+        response => response.map(Some),
+    }
 }
 
 fn execute(
@@ -96,6 +144,7 @@ fn execute(
     txn: &TxnRequest<'_>,
     values: &CheckedValues<'_>,
     steps: &mut Steps<'_>,
+    old: &mut OldRanges,
     budget: &mut ReplyBudget,
 ) -> Result<TxnResponse> {
     let (succeeded, ops) = next_branch(txn, steps);
@@ -119,17 +168,15 @@ fn execute(
             RequestOp::Range(_) if !budget.wanted => continue,
             RequestOp::Range(request) => {
                 writer.counts.ranges += 1;
-                let at = ReadAt::new(request.revision, &writer.state, writer.wrote())?;
-                match read_within(&*writer.batch, at, request, budget) {
-                    Err(MvccError::Backend(error)) if writer.as_etcd && error.is_damage() => {
-                        budget.is_damaged = true;
-                        continue;
-                    }
-                    response => ResponseOp::Range(response?),
-                }
+                let response = match old.pop_front_if(|_| request.revision > 0) {
+                    Some(response) => response,
+                    None => read_range(writer, request, budget)?,
+                };
+                let Some(response) = response else { continue };
+                ResponseOp::Range(response)
             }
             RequestOp::Txn(nested) => {
-                ResponseOp::Txn(execute(writer, nested, values, steps, budget)?)
+                ResponseOp::Txn(execute(writer, nested, values, steps, old, budget)?)
             }
         };
         if budget.wanted {

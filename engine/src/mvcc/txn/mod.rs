@@ -6,8 +6,9 @@
 //! first write. Reads see the writes before them.
 
 mod compression;
+pub(super) mod deleted_keys;
 mod execution;
-mod rehearsal;
+pub(super) mod rehearsal;
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -23,6 +24,7 @@ pub(super) use self::execution::apply;
 use super::budget::StepBudget;
 use super::entries::{decode, has_fields, key_value, peek_range, range_sums, whole_unless};
 use super::error::{MvccError, Result};
+use super::options::RangeLimits;
 use super::range::{self, ReadAt};
 use super::reply::{PreviousValues, ReplyBudget};
 use super::state::MvccState;
@@ -72,6 +74,16 @@ impl Path {
             Ok(())
         })?;
         Ok(previous)
+    }
+
+    /// Returns the operations of the chosen branches in order, other than nested transactions.
+    fn operations<'t, 'a>(&self, txn: &'t TxnRequest<'a>) -> Result<Vec<&'t RequestOp<'a>>> {
+        let mut ops = Vec::new();
+        check_path(txn, &mut self.steps(), &mut |op| {
+            ops.push(op);
+            Ok(())
+        })?;
+        Ok(ops)
     }
 
     fn steps(&self) -> Steps<'_> {
@@ -267,10 +279,19 @@ pub(super) fn reply_size(
     let path = Path::choose(read, state, txn)?;
     let mut bytes = 0;
     let mut reads = StepBudget::of_txn(state);
+    // A sort at the newest revision is limited by its keys alone.
+    let mut sorted = StepBudget::from(RangeLimits {
+        scanned: state.limits.keys,
+        bytes: usize::MAX,
+    });
     check_path(txn, &mut path.steps(), &mut |op| {
         if let (RequestOp::Range(request), true) = (op, bytes <= max_bytes) {
             let at = ReadAt::new(request.revision, state, false)?;
-            bytes += range::size(read, at, request, max_bytes, &mut reads)?;
+            let reads = match at {
+                ReadAt::Latest if range::sorts(request) => &mut sorted,
+                _ => &mut reads,
+            };
+            bytes += range::size(read, at, request, max_bytes, reads)?;
         }
         Ok(())
     })?;

@@ -6,14 +6,18 @@
 //! or each key that it deletes or changes makes room for one more key within the range's `limit`.
 //! The dry run allows for both, so its result is an upper bound.
 //!
-//! Invariant: all members reach the same decision, whether or not they build the reply.
+//! Invariants:
+//! - All members reach the same decision, whether or not they build the reply.
+//! - A range visits no earlier write that does not count against the transaction's limits.
 
-use std::ops::{Bound, ControlFlow};
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use varve_types::{ApiError, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
+use super::deleted_keys::DeletedKeys;
 use super::{Path, check_path};
-use crate::backend::{Read, Sums, break_if, is_empty};
+use crate::backend::{Read, Sums, break_if};
 use crate::compression::compressed::{MAX_RATIO, plain_sums};
 use crate::mvcc::LATEST;
 use crate::mvcc::budget::StepBudget;
@@ -25,7 +29,7 @@ use crate::mvcc::state::MvccState;
 
 /// Rejects a transaction whose ranges would read more than its budget, or return `room` bytes or
 /// more.
-pub(super) fn check_ranges(
+pub(in crate::mvcc) fn check_ranges(
     read: &dyn Read,
     state: &MvccState,
     txn: &TxnRequest<'_>,
@@ -40,23 +44,7 @@ pub(super) fn check_ranges(
     if is_clearly_small(state, txn, path, room, by_sums)? {
         return Ok(());
     }
-    let mut rehearsal = Rehearsal {
-        read,
-        state,
-        reads: StepBudget::of_txn(state),
-        room,
-        puts: Vec::new(),
-        deletions: Vec::new(),
-    };
-    let rehearsed = check_path(txn, &mut path.steps(), &mut |op| {
-        match op {
-            RequestOp::Put(put) => rehearsal.puts.push(*put),
-            RequestOp::DeleteRange(delete) => rehearsal.deletions.push(delete.range()),
-            RequestOp::Range(request) if !is_free(request) => rehearsal.range(request)?,
-            RequestOp::Range(_) | RequestOp::Txn(_) => {}
-        }
-        Ok(())
-    });
+    let rehearsed = rehearse(read, state, &path.operations(txn)?, room);
     // A damaged value must not stop the member if its length alone decides.
     let by_lengths = |range: KeyRange<'_>| Ok(plain_sums(read, LATEST, range.bounds())?);
     let is_damage = matches!(&rehearsed, Err(MvccError::Backend(error)) if error.is_damage());
@@ -64,6 +52,48 @@ pub(super) fn check_ranges(
         return Ok(());
     }
     rehearsed
+}
+
+fn rehearse(read: &dyn Read, state: &MvccState, ops: &[&RequestOp<'_>], room: usize) -> Result<()> {
+    let mut deletions = Vec::new();
+    let mut affected = Vec::new();
+    for op in ops {
+        match op {
+            RequestOp::DeleteRange(delete) => deletions.push(delete.range()),
+            RequestOp::Range(request) if !is_free(request) => {
+                affected.extend(affected_by_deletions(request));
+            }
+            _ => {}
+        }
+    }
+    let mut rehearsal = Rehearsal {
+        read,
+        state,
+        reads: StepBudget::of_txn(state),
+        room,
+        puts: BTreeMap::new(),
+        deleted: DeletedKeys::new(read, &deletions, &affected)?,
+    };
+    for op in ops {
+        match op {
+            RequestOp::Put(put) => {
+                rehearsal.puts.insert(put.key, put);
+            }
+            RequestOp::DeleteRange(delete) => rehearsal.deleted.add(delete.range()),
+            RequestOp::Range(request) if !is_free(request) => rehearsal.range(request)?,
+            RequestOp::Range(_) | RequestOp::Txn(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns the keys whose deletion makes `request` cost more, if there are any.
+fn affected_by_deletions<'a>(request: &RangeRequest<'a>) -> Option<KeyRange<'a>> {
+    if request.revision > 0 {
+        // Counting at an old revision may scan all changes since then.
+        return Some(KeyRange::From(b"\0"));
+    }
+    (request.limit > 0).then(|| request.range())
 }
 
 /// Returns true only if the dry run would certainly pass. `most_in` bounds the keys and plain bytes of
@@ -120,10 +150,9 @@ struct Rehearsal<'r, 'a> {
     reads: StepBudget,
     /// Bytes left of the size limit for the transaction's reply.
     room: usize,
-    /// The puts encountered so far in this dry run of the transaction. They affect the size of later range
-    /// reads.
-    puts: Vec<PutRequest<'a>>,
-    deletions: Vec<KeyRange<'a>>,
+    /// The puts so far, by key. A valid transaction puts no key twice.
+    puts: BTreeMap<&'a [u8], &'r PutRequest<'a>>,
+    deleted: DeletedKeys<'a>,
 }
 
 impl Rehearsal<'_, '_> {
@@ -131,17 +160,12 @@ impl Rehearsal<'_, '_> {
         let at = ReadAt::new(request.revision, self.state, false)?;
         let mut widened = *request;
         let mut bytes = 0;
+        let deleted = affected_by_deletions(request).map_or(0, |keys| self.deleted.count(keys));
         if request.revision > 0 {
-            // Counting at an old revision may scan all changes since then.
-            let deleted = self.deleted_in(KeyRange::From(b"\0"))?;
             self.reads.spend_entries(deleted);
-        } else {
-            let mut displaced = self.deleted_in(request.range())?;
-            for put in self
-                .puts
-                .iter()
-                .filter(|put| request.range().contains(put.key))
-            {
+        } else if !request.range().is_empty() {
+            let mut displaced = deleted;
+            for (_, put) in self.puts.range::<[u8], _>(request.range().bounds()) {
                 displaced += 1;
                 bytes += self.size_in(request, put)?;
             }
@@ -186,28 +210,4 @@ impl Rehearsal<'_, '_> {
         }));
         Ok(size_of(put) + kept.size(self.read, usize::MAX)?)
     }
-
-    /// Returns an upper bound for the number of keys of `range` that the deletions so far remove.
-    fn deleted_in(&self, range: KeyRange<'_>) -> Result<usize> {
-        let mut keys = 0;
-        for deleted in &self.deletions {
-            let both = common(range, *deleted);
-            if !is_empty(both) {
-                keys += self.read.sums(LATEST, both)?.entries as usize;
-            }
-        }
-        Ok(keys)
-    }
-}
-
-/// Returns the bounds of the keys that two ranges share.
-fn common<'a>(one: KeyRange<'a>, other: KeyRange<'a>) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
-    let order = |bound: &Bound<&'a [u8]>| match *bound {
-        Bound::Excluded(key) => (0, key, 0),
-        Bound::Included(key) => (0, key, 1),
-        Bound::Unbounded => (1, &[][..], 0),
-    };
-    let start = std::cmp::max_by_key(one.bounds().0, other.bounds().0, order);
-    let end = std::cmp::min_by_key(one.bounds().1, other.bounds().1, order);
-    (start, end)
 }
