@@ -75,7 +75,8 @@ impl Auth {
             auth.is_open_to_guests = Some(reader.u8("whether guests are allowed")? != 0);
         }
         reader.finish()?;
-        auth.changed();
+        auth.reset_keys(|_, _| true);
+        auth.hash = auth.hash_of_encoding();
         Ok(auth)
     }
 

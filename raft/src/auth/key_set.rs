@@ -1,9 +1,49 @@
 //! Sets of keys, as sorted intervals that do not touch.
 
+use std::sync::{Arc, OnceLock};
+
 use varve_engine::mvcc::MvccError;
 use varve_types::{Access, KeyRange, Permission};
 
 use super::FoundKey;
+
+/// The keys that a set of roles allows to read and to write. They are computed on first use, and
+/// clones share them.
+#[derive(Debug, Clone, Default)]
+pub(super) struct AllowedKeys(Arc<OnceLock<KeySets>>);
+
+#[derive(Debug)]
+pub(super) struct KeySets {
+    pub(super) reads: KeySet,
+    pub(super) writes: KeySet,
+}
+
+impl AllowedKeys {
+    /// Returns the keys. Visits `permissions` only at the first call.
+    pub(super) fn get<'a>(
+        &self,
+        permissions: impl Iterator<Item = &'a Permission> + Clone,
+    ) -> &KeySets {
+        self.0.get_or_init(|| KeySets {
+            reads: KeySet::readable(permissions.clone()),
+            writes: KeySet::writable(permissions),
+        })
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_computed(&self) -> bool {
+        self.0.get().is_some()
+    }
+}
+
+/// The keys follow from the roles, so they never tell two users apart.
+impl PartialEq for AllowedKeys {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for AllowedKeys {}
 
 /// A set of keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

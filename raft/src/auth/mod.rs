@@ -16,7 +16,7 @@ use varve_types::{
     ApiError, AuthChange, Caller, Check, ClusterVersion, KeyRange, Need, Permission, Rule,
 };
 
-use self::key_set::KeySet;
+use self::key_set::AllowedKeys;
 
 /// The name of the user that must exist, and of the role that allows everything.
 pub const ROOT: &str = "root";
@@ -51,10 +51,8 @@ pub struct User {
     pub since: u64,
     /// The names of the user's roles.
     pub roles: BTreeSet<String>,
-    /// The keys that the user's roles together allow to read.
-    reads: KeySet,
-    /// The keys that the user's roles together allow to write.
-    writes: KeySet,
+    /// The keys that the user's roles together allow. Users with the same roles share them.
+    keys: AllowedKeys,
 }
 
 /// A role's permissions, by first key.
@@ -88,18 +86,22 @@ impl User {
     fn check(
         &self,
         need: Need<'_>,
+        roles: &BTreeMap<String, Role>,
         lease_key: &dyn Fn(i64, &[u8]) -> FoundKey,
     ) -> Result<(), MvccError> {
+        let own = self.roles.iter().filter_map(|role| roles.get(role));
+        let keys = || self.keys.get(own.clone().flatten());
         let is_allowed = match need {
+            _ if self.is_root() => true,
             Need::User => true,
-            Need::Root | Need::UserNamed(_) => self.is_root(),
+            Need::Root | Need::UserNamed(_) => false,
             Need::Role(role) => self.roles.contains(role),
-            Need::Read(range) => self.reads.contains(range),
-            Need::Write(range) => self.writes.contains(range),
-            Need::ReadLease(id) => self.reads.contains_all(&|from| lease_key(id, from))?,
-            Need::WriteLease(id) => self.writes.contains_all(&|from| lease_key(id, from))?,
+            Need::Read(range) => keys().reads.contains(range),
+            Need::Write(range) => keys().writes.contains(range),
+            Need::ReadLease(id) => keys().reads.contains_all(&|from| lease_key(id, from))?,
+            Need::WriteLease(id) => keys().writes.contains_all(&|from| lease_key(id, from))?,
         };
-        if is_allowed || self.is_root() {
+        if is_allowed {
             Ok(())
         } else {
             Err(ApiError::PermissionDenied.into())
@@ -204,12 +206,17 @@ impl Auth {
             return Ok(());
         }
         let mut failure = None;
+        // A transaction may name a lease in each of its puts, and a check may visit many of its keys.
+        let mut leases = BTreeSet::new();
         let checked = needs(&mut |need| {
             let user = self.identify(caller)?;
             if need == Need::UserNamed(&caller.name) {
                 return Ok(());
             }
-            user.check(need, &lease_key).map_err(|error| {
+            if matches!(need, Need::WriteLease(id) if !leases.insert(id)) && failure.is_none() {
+                return Ok(());
+            }
+            user.check(need, &self.roles, &lease_key).map_err(|error| {
                 let refusal = error.api().unwrap_or(ApiError::PermissionDenied);
                 failure = Some(error);
                 refusal
@@ -244,7 +251,8 @@ impl Auth {
         };
         if is_changed {
             self.revision += 1;
-            self.changed();
+            self.reset_keys(|name, user| affects(change, name, user));
+            self.hash = self.hash_of_encoding();
         }
         Ok(())
     }
@@ -441,15 +449,37 @@ impl Auth {
         self.users.get_mut(name).ok_or(ApiError::UserNotFound)
     }
 
-    /// Recomputes the state that is derived from users and roles.
-    fn changed(&mut self) {
-        for user in self.users.values_mut() {
-            let permissions = user.roles.iter().filter_map(|role| self.roles.get(role));
-            let permissions = || permissions.clone().flatten();
-            user.reads = KeySet::readable(permissions());
-            user.writes = KeySet::writable(permissions());
+    /// Discards the allowed keys of the users that are `stale`. Each then shares them with the
+    /// other users of the same roles.
+    fn reset_keys(&mut self, stale: impl Fn(&str, &User) -> bool) {
+        let users = self.users.iter_mut();
+        let (stale, current): (Vec<_>, Vec<_>) = users.partition(|(name, user)| stale(name, user));
+        let known = current
+            .into_iter()
+            .map(|(_, user)| (&user.roles, user.keys.clone()));
+        let mut by_roles: BTreeMap<_, _> = known.collect();
+        for (_, user) in stale {
+            user.keys = by_roles.entry(&user.roles).or_default().clone();
         }
-        self.hash = self.hash_of_encoding();
+    }
+}
+
+/// Returns whether `change`, which has been applied, may have changed the allowed keys of a user.
+fn affects(change: &AuthChange, name: &str, user: &User) -> bool {
+    match change {
+        AuthChange::AddUser { name: changed, .. }
+        | AuthChange::GrantRole { user: changed, .. }
+        | AuthChange::RevokeRole { user: changed, .. } => changed == name,
+        AuthChange::GrantPermission { role, .. } | AuthChange::RevokePermission { role, .. } => {
+            user.roles.contains(role)
+        }
+        // The users no longer show whether they had the role.
+        AuthChange::DeleteRole { .. } => true,
+        AuthChange::Enable { .. }
+        | AuthChange::Disable
+        | AuthChange::AddRole { .. }
+        | AuthChange::DeleteUser { .. }
+        | AuthChange::ChangePassword { .. } => false,
     }
 }
 

@@ -1,5 +1,6 @@
 use varve_types::{Access, Command, PutRequest};
 
+use super::key_set::KeySet;
 use super::*;
 
 fn text(text: &str) -> String {
@@ -308,4 +309,51 @@ fn the_rise_to_version_8_retires_the_key_that_earlier_backups_contain() {
     assert!(!auth.has_weak_key());
     auth.rise(ClusterVersion::SEVENTH, ClusterVersion::EIGHTH);
     assert!(auth.has_weak_key());
+}
+
+#[test]
+fn users_with_the_same_roles_share_their_keys_and_keep_them_until_a_role_changes() {
+    let mut auth = example();
+    let computed = |auth: &Auth| ["u", "v"].map(|name| auth.users[name].keys.is_computed());
+    let may_read = |auth: &Auth, name, key| {
+        let needs = |check: &mut Check<'_>| check(Need::Read(KeyRange::One(key)));
+        auth.check(&caller(auth, name), needs, |_, _| Ok(None))
+            .is_ok()
+    };
+    for change in [
+        add_user("v"),
+        grant_role("v", "r"),
+        grant("r", Access::Read, b"a", b""),
+    ] {
+        auth.change(&change).unwrap();
+    }
+    assert_eq!(computed(&auth), [false, false]);
+    assert!(may_read(&auth, "u", b"a") && !may_read(&auth, "u", b"b"));
+    auth.change(&add_user("w")).unwrap();
+    assert_eq!(computed(&auth), [true, true]);
+    auth.change(&grant("r", Access::Read, b"b", b"")).unwrap();
+    assert!(may_read(&auth, "v", b"b"));
+    let revoke = AuthChange::RevokeRole {
+        user: text("v"),
+        role: text("r"),
+    };
+    auth.change(&revoke).unwrap();
+    assert!(may_read(&auth, "u", b"b") && !may_read(&auth, "v", b"b"));
+    auth.change(&AuthChange::DeleteRole { name: text("r") })
+        .unwrap();
+    assert!(!may_read(&auth, "u", b"b"));
+}
+
+#[test]
+fn a_request_checks_the_keys_of_each_lease_once() {
+    let auth = example();
+    let lookups = std::cell::Cell::new(0);
+    let needs =
+        |check: &mut Check<'_>| (0..100).try_for_each(|put| check(Need::WriteLease(put % 2)));
+    let lease_key = |_, _: &[u8]| {
+        lookups.update(|count| count + 1);
+        Ok(None)
+    };
+    auth.check(&caller(&auth, "u"), needs, lease_key).unwrap();
+    assert_eq!(lookups.get(), 2);
 }
