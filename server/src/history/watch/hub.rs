@@ -3,8 +3,8 @@
 //! A watcher is a cursor: the next revision that it has not sent. It is *idle* while the
 //! hub guarantees that no earlier event is left for it. With the first matching event it
 //! becomes *ready*, until its connection has caught up with the hub. So an event costs
-//! one lookup and one mark for each watcher that becomes ready. Nothing is queued per
-//! watcher.
+//! one lookup, and all queued events together cost one visit of each watcher that they match.
+//! Nothing is queued per watcher.
 //!
 //! Invariants:
 //! - Every event below `position` has been matched against the index.
@@ -16,6 +16,7 @@
 //! matching. If the task falls behind or a batch is too large to keep, events are
 //! dropped, and every idle watcher reads from the store.
 
+use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -27,7 +28,7 @@ use varve_engine::mvcc::{EventBatch, LiveEvents, Revision};
 use varve_protocol::{ErrorCode, WireError};
 
 use super::Subscriber;
-use super::interest::{Interest, OwnedRange};
+use super::interest::{Interest, KeyChange, OwnedRange};
 use super::ring::Ring;
 use super::source::EventSource;
 use crate::runtime::wakes;
@@ -37,6 +38,9 @@ use crate::tuning::HISTORY_READER_TIMEOUT;
 const MAX_INCOMING_BYTES: usize = 32 << 20;
 /// Maximum number of event batches that a watch takes from the in-memory buffer of recent events per read.
 const BATCHES_AT_ONCE: usize = 64;
+
+/// A batch of events, with the bytes that it takes.
+type SizedBatch = (Arc<EventBatch>, usize);
 
 /// A message from the apply thread.
 #[derive(Debug)]
@@ -319,11 +323,21 @@ impl Hub {
                 queue.bytes = 0;
                 std::mem::take(&mut queue.items)
             };
+            let mut batches = Vec::new();
             for item in items {
                 match item {
-                    HubMessage::Batch(batch, bytes) => table.take_batch(batch, bytes, &mut woken),
-                    HubMessage::Lost(last) => table.skip_to(last, &mut woken),
+                    HubMessage::Batch(batch, bytes) => batches.push((batch, bytes)),
+                    HubMessage::Lost(last) => {
+                        debug_assert!(batches.is_empty(), "a loss drops all earlier batches");
+                        table.skip_to(last, &mut woken);
+                    }
                 }
+            }
+            let follows = |(one, _): &SizedBatch, (next, _): &SizedBatch| {
+                one.last_revision() + 1 == next.first_revision()
+            };
+            for run in batches.chunk_by(follows) {
+                table.take_batches(run, &mut woken);
             }
         }
         woken.wake();
@@ -331,33 +345,46 @@ impl Hub {
 }
 
 impl WatchTable {
-    fn take_batch(&mut self, batch: Arc<EventBatch>, bytes: usize, woken: &mut Woken) {
-        if batch.first_revision() > self.position {
-            // After a start or a gap, events before this batch have not been matched.
-            self.skip_to(batch.first_revision() - 1, woken);
-        }
+    /// Matches batches that follow each other without a gap, and adds them to the ring.
+    fn take_batches(&mut self, batches: &[SizedBatch], woken: &mut Woken) {
+        let (Some((first, _)), Some((last, _))) = (batches.first(), batches.last()) else {
+            return;
+        };
+        // After a start or a gap, events before these batches have not been matched.
+        self.skip_to(first.first_revision() - 1, woken);
         debug_assert_eq!(
-            batch.first_revision(),
+            first.first_revision(),
             self.position,
             "events come in order, once"
         );
-        let Self {
-            watchers, interest, ..
-        } = self;
-        for event in batch.iter() {
-            interest.matches(event.kv.key, &mut |key| {
-                if let Some(watcher) = watchers.get_mut(key as usize)
+        self.position = self.position.max(last.last_revision() + 1);
+        let events = batches.iter().flat_map(|(batch, _)| batch.iter());
+        let changes = events.map(|event| KeyChange {
+            key: event.kv.key,
+            revision: event.kv.mod_revision,
+        });
+        self.mark_ready(changes.collect(), woken);
+        for (batch, bytes) in batches {
+            self.ring.push(Arc::clone(batch), *bytes);
+        }
+    }
+
+    /// Marks the idle watchers of `changes` as ready, unless they start after all of them.
+    fn mark_ready(&mut self, mut changes: Vec<KeyChange<'_>>, woken: &mut Woken) {
+        changes.sort_unstable();
+        self.interest.matches(&changes, &mut |keys, changes| {
+            let first = LazyCell::new(|| changes.iter().map(|change| change.revision).min());
+            for key in keys {
+                if let Some(watcher) = self.watchers.get_mut(*key as usize)
                     && watcher.state == WatcherState::Idle
-                    && watcher.next <= event.kv.mod_revision
+                    && watcher.next < self.position
                 {
-                    watcher.next = event.kv.mod_revision;
+                    watcher.next = watcher.next.max(first.unwrap_or_default());
                     watcher.state = WatcherState::Ready;
                     woken.add(watcher);
                 }
-            });
-        }
-        self.position = self.position.max(batch.last_revision() + 1);
-        self.ring.push(batch, bytes);
+            }
+        });
     }
 
     /// Skips events up to `last`, which are only in the store.

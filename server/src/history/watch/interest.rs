@@ -2,7 +2,8 @@
 //!
 //! Watchers of one key are found by hash, and watchers of a range in a treap: a search
 //! tree that random priorities keep balanced. Adding or removing a watcher takes
-//! O(log n), and so does each match of an event, however the ranges overlap.
+//! O(log n), however the ranges overlap. Many events are matched together, so that each watcher is
+//! visited at most once for all of them.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashMap};
@@ -73,15 +74,8 @@ impl Interest {
             let key = Arc::clone(&range.bytes);
             self.single.entry(key).or_default().insert(watcher);
         } else if !range.range().is_empty() {
-            let node = RangeNode {
-                range: range.clone(),
-                watchers: BTreeSet::from([watcher]),
-                priority: self.priorities.hash_one(range),
-                latest: range.clone(),
-                left: None,
-                right: None,
-            };
-            insert(&mut self.ranges, Box::new(node));
+            let priority = self.priorities.hash_one(range);
+            insert(&mut self.ranges, watcher, range, priority);
         }
     }
 
@@ -99,14 +93,27 @@ impl Interest {
         }
     }
 
-    /// Calls `found` with each watcher of `key`.
-    pub(crate) fn matches(&self, key: &[u8], found: &mut impl FnMut(u32)) {
-        if let Some(watchers) = self.single.get(key) {
-            watchers.iter().copied().for_each(&mut *found);
+    /// Calls `found` once for each key or range that has watchers and changes, with both. `changes`
+    /// must be sorted.
+    pub(crate) fn matches(&self, changes: &[KeyChange<'_>], found: &mut Found<'_>) {
+        for of_key in changes.chunk_by(|one, other| one.key == other.key) {
+            if let Some(watchers) = self.single.get(of_key[0].key) {
+                found(watchers, of_key);
+            }
         }
-        matches(&self.ranges, key, found);
+        matches(&self.ranges, changes, found);
     }
 }
+
+/// The key and the revision of an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct KeyChange<'a> {
+    pub(crate) key: &'a [u8],
+    pub(crate) revision: i64,
+}
+
+/// Called with the watchers of a key or range, and with the changes in it.
+type Found<'f> = dyn FnMut(&BTreeSet<u32>, &[KeyChange<'_>]) + 'f;
 
 type Tree = Option<Box<RangeNode>>;
 
@@ -142,23 +149,33 @@ impl RangeNode {
     }
 }
 
-fn insert(tree: &mut Tree, mut new: Box<RangeNode>) {
+fn insert(tree: &mut Tree, watcher: u32, range: &OwnedRange, priority: u64) {
     match tree {
-        Some(node) if node.range == new.range => node.watchers.append(&mut new.watchers),
-        Some(node) if node.priority >= new.priority => {
-            let side = match node.order(&new.range) {
+        Some(node) if node.range == *range => {
+            node.watchers.insert(watcher);
+        }
+        Some(node) if node.priority >= priority => {
+            let side = match node.order(range) {
                 Ordering::Less => &mut node.left,
                 _ => &mut node.right,
             };
-            insert(side, new);
+            insert(side, watcher, range, priority);
             node.update();
         }
-        // The new node becomes the root of this subtree. The subtree cannot contain an equal range,
+        // A new node becomes the root of this subtree. The subtree cannot contain an equal range,
         // because equal ranges have equal priorities.
         _ => {
-            (new.left, new.right) = split(tree.take(), &new.range);
-            new.update();
-            *tree = Some(new);
+            let (left, right) = split(tree.take(), range);
+            let mut node = RangeNode {
+                range: range.clone(),
+                watchers: BTreeSet::from([watcher]),
+                priority,
+                latest: range.clone(),
+                left,
+                right,
+            };
+            node.update();
+            *tree = Some(Box::new(node));
         }
     }
 }
@@ -216,19 +233,28 @@ fn remove(tree: &mut Tree, watcher: u32, range: &OwnedRange) {
     node.update();
 }
 
-fn matches(tree: &Tree, key: &[u8], found: &mut impl FnMut(u32)) {
+fn matches(tree: &Tree, changes: &[KeyChange<'_>], found: &mut Found<'_>) {
     #[cfg(test)]
     tests::count_visit();
-    let Some(node) = tree.as_ref().filter(|node| node.latest.ends_after(key)) else {
+    let Some(node) = tree else {
         return;
     };
-    matches(&node.left, key, found);
-    if node.range.start() <= key {
-        if node.range.ends_after(key) {
-            node.watchers.iter().copied().for_each(&mut *found);
-        }
-        matches(&node.right, key, found);
+    let changes = before_end(changes, &node.latest);
+    if changes.is_empty() {
+        return;
     }
+    matches(&node.left, changes, found);
+    let later = &changes[changes.partition_point(|change| change.key < node.range.start())..];
+    let own = before_end(later, &node.range);
+    if !own.is_empty() {
+        found(&node.watchers, own);
+    }
+    matches(&node.right, later, found);
+}
+
+/// Returns those of the sorted `changes` whose keys are below the end of `range`.
+fn before_end<'c, 'a>(changes: &'c [KeyChange<'a>], range: &OwnedRange) -> &'c [KeyChange<'a>] {
+    &changes[..changes.partition_point(|change| range.ends_after(change.key))]
 }
 
 #[cfg(test)]
@@ -248,7 +274,8 @@ mod tests {
 
     fn matched(interest: &Interest, key: &[u8]) -> Vec<u32> {
         let mut all = Vec::new();
-        interest.matches(key, &mut |watcher| all.push(watcher));
+        let changes = [KeyChange { key, revision: 1 }];
+        interest.matches(&changes, &mut |watchers, _| all.extend(watchers));
         all.sort_unstable();
         all
     }
@@ -345,6 +372,40 @@ mod tests {
         assert_eq!(matched(&interest, &start.to_be_bytes()), [RANGES]);
         // A path has fewer than 80 nodes. The search also looks at their children.
         assert!((1..3 * 80).contains(&VISITS.get()), "{}", VISITS.get());
+    }
+
+    #[test]
+    fn many_changes_together_visit_each_watched_range_once() {
+        let keys: Vec<_> = (1..=1000_u32).map(u32::to_be_bytes).collect();
+        let mut interest = Interest::default();
+        for (watcher, key) in (0..).zip(&keys) {
+            interest.insert(watcher, &OwnedRange::new(key, &keys[999]));
+        }
+        let changes: Vec<_> = keys
+            .iter()
+            .map(|key| KeyChange { key, revision: 1 })
+            .collect();
+        let mut found = Vec::new();
+        VISITS.set(0);
+        interest.matches(&changes, &mut |_, changes| found.push(changes.len()));
+        assert_eq!(found, (1..1000).rev().collect::<Vec<_>>());
+        assert!(VISITS.get() < 2000, "{}", VISITS.get());
+    }
+
+    #[test]
+    fn a_further_watcher_of_a_range_moves_no_earlier_one() {
+        let range = OwnedRange::new(b"a", b"b");
+        let mut interest = Interest::default();
+        let place_of_first = |interest: &Interest| {
+            let node = interest.ranges.as_ref().unwrap();
+            node.watchers.first().map(std::ptr::from_ref)
+        };
+        (0..100).for_each(|watcher| interest.insert(watcher, &range));
+        let place = place_of_first(&interest);
+        for watcher in 100..1000 {
+            interest.insert(watcher, &range);
+            assert_eq!(place_of_first(&interest), place, "the set was rebuilt");
+        }
     }
 
     /// Returns the number of nodes on the longest path.
