@@ -10,6 +10,7 @@
 
 mod objects;
 mod recording;
+mod short_strings;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -49,7 +50,8 @@ impl WriteCounts {
 pub(crate) struct Corpus {
     /// The command-line argument that named the corpus.
     pub(crate) name: String,
-    history: History,
+    /// The key of each object.
+    keys: Vec<Vec<u8>>,
     /// The versions of all objects, object after object, each with its index among its object's
     /// versions, and the index of the object.
     tape: Vec<(Vec<u8>, u32, u64)>,
@@ -131,11 +133,13 @@ impl Corpus {
 
     fn of(name: &str, history: History) -> Result<Self, String> {
         let mut tape = Vec::new();
-        for (object, versions) in (0..).zip(history.values()) {
+        let mut keys = Vec::new();
+        for (object, (key, versions)) in (0..).zip(history) {
+            keys.push(key);
             tape.extend(
                 (0..)
                     .zip(versions)
-                    .map(|(number, bytes)| (bytes.clone(), number, object)),
+                    .map(|(number, bytes)| (bytes, number, object)),
             );
         }
         if tape.is_empty() {
@@ -143,8 +147,8 @@ impl Corpus {
         }
         Ok(Self {
             name: name.to_owned(),
-            stride: tape.len().div_ceil(history.len()) as u64,
-            history,
+            stride: tape.len().div_ceil(keys.len()) as u64,
+            keys,
             tape,
             writes: WriteCounts::default(),
         })
@@ -153,8 +157,13 @@ impl Corpus {
     /// Returns the objects whose keys contain `part`. Fails if there are none.
     pub(crate) fn with_keys(&self, part: &str) -> Result<Self, String> {
         let has_part = |key: &[u8]| key.windows(part.len()).any(|it| it == part.as_bytes());
-        let mut history = self.history.clone();
-        history.retain(|key, _| has_part(key));
+        let mut history = History::new();
+        for (bytes, _, object) in &self.tape {
+            let key = &self.keys[*object as usize];
+            if has_part(key) {
+                history.entry(key.clone()).or_default().push(bytes.clone());
+            }
+        }
         Self::of(&format!("{} under {part}", self.name), history)
     }
 

@@ -16,12 +16,15 @@ use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::History;
+use super::short_strings::ShortStrings;
 
-/// Maximum bytes that are read from a recording, because its values are held in memory twice.
+/// Maximum bytes that are read from a recording, because its values are held in memory.
 const MAX_FILE_BYTES: u64 = 512 << 20;
 /// Maximum bytes of a recorded value. Longer values are skipped, because some systems and engines
 /// reject them.
 const MAX_VALUE_BYTES: usize = 1_000_000;
+/// Length in base64 at which a value is certainly too long. The rest of a longer text is dropped.
+const MAX_TEXT_BYTES: usize = 4 * (MAX_VALUE_BYTES / 3 + 1);
 /// The first bytes of the files of xz, gzip, zstd and bzip2.
 const ARCHIVES: [&[u8]; 4] = [b"\xfd7zXZ", b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"BZh"];
 
@@ -44,6 +47,13 @@ struct KeyValue {
     value: Option<String>,
 }
 
+#[derive(Debug, Default)]
+struct Recording {
+    history: History,
+    /// The number of values that are too long.
+    skipped: usize,
+}
+
 /// The copies of the pipes that this process has read, each with the name of its environment variable.
 static COPIES: Mutex<Vec<(String, File)>> = Mutex::new(Vec::new());
 
@@ -56,8 +66,17 @@ pub(crate) fn copies_of_pipes() -> Vec<(String, String)> {
 
 /// Reads the recording in the file or pipe `name`. The name `-` stands for the standard input.
 pub(super) fn read_file(name: &str) -> Result<History, String> {
-    let read = open(name).map_err(|it| it.to_string()).and_then(read);
-    read.map_err(|why| format!("{name}: {why}"))
+    let file = open(name).map_err(|why| format!("{name}: {why}"))?;
+    if file.metadata().is_ok_and(|it| it.len() > MAX_FILE_BYTES) {
+        let mib = MAX_FILE_BYTES >> 20;
+        eprintln!("varve-bench: {name}: using only its first {mib} MiB");
+    }
+    let recording = read(file).map_err(|why| format!("{name}: {why}"))?;
+    if recording.skipped > 0 {
+        let count = recording.skipped;
+        eprintln!("varve-bench: {name}: skipping values over {MAX_VALUE_BYTES} bytes: {count}");
+    }
+    Ok(recording.history)
 }
 
 fn open(name: &str) -> io::Result<File> {
@@ -70,7 +89,7 @@ fn open(name: &str) -> io::Result<File> {
         return Ok(file);
     }
     let mut copy = tempfile::tempfile()?;
-    io::copy(&mut file.take(MAX_FILE_BYTES), &mut copy)?;
+    io::copy(&mut file.take(MAX_FILE_BYTES + 1), &mut copy)?;
     copy.rewind()?;
     COPIES.lock().push((variable, copy.try_clone()?));
     Ok(copy)
@@ -78,14 +97,15 @@ fn open(name: &str) -> io::Result<File> {
 
 /// Parses a recording. The last reply may be truncated, because a watch stops only when it is
 /// interrupted.
-fn read(file: impl Read) -> Result<History, String> {
+fn read(file: impl Read) -> Result<Recording, String> {
     let mut file = BufReader::new(file.take(MAX_FILE_BYTES));
     let start = file.fill_buf().map_err(|it| it.to_string())?;
     if ARCHIVES.iter().any(|magic| start.starts_with(magic)) {
         return Err("it is compressed; unpack it first".to_owned());
     }
     let text = DecodeReaderBytesBuilder::new().strip_bom(true).build(file);
-    let mut history = History::new();
+    let text = ShortStrings::new(text, MAX_TEXT_BYTES);
+    let mut recording = Recording::default();
     let replies = serde_json::Deserializer::from_reader(BufReader::new(text)).into_iter::<Reply>();
     for (number, reply) in (1..).zip(replies) {
         let Reply { events, kvs } = match reply {
@@ -110,13 +130,18 @@ fn read(file: impl Read) -> Result<History, String> {
         };
         let changes = events.into_iter().flatten().map(|event| event.kv);
         for KeyValue { key, value } in changes.chain(kvs.into_iter().flatten()) {
-            let value = value.map(decode).transpose()?;
-            if let Some(value) = value.filter(|it| it.len() <= MAX_VALUE_BYTES) {
-                history.entry(decode(key)?).or_default().push(value);
+            let Some(value) = value.map(decode).transpose()? else {
+                continue;
+            };
+            if value.len() > MAX_VALUE_BYTES {
+                recording.skipped += 1;
+            } else {
+                let versions = recording.history.entry(decode(key)?).or_default();
+                versions.push(value);
             }
         }
     }
-    Ok(history)
+    Ok(recording)
 }
 
 #[cfg(test)]
@@ -140,7 +165,7 @@ mod tests {
             utf16.flat_map(u16::to_le_bytes).collect(),
         ] {
             let expected = History::from([(b"a".into(), vec![b"1".into(), b"2".into()])]);
-            assert_eq!(read(&bytes[..]), Ok(expected));
+            assert_eq!(read(&bytes[..]).unwrap().history, expected);
         }
     }
 
@@ -148,12 +173,24 @@ mod tests {
     fn the_output_of_a_get_gives_each_key_one_version() {
         let text = r#"{"header":{"revision":4},"kvs":[{"key":"YQ==","version":2,"value":"MQ=="},{"key":"Yg=="}],"count":2}"#;
         let expected = History::from([(b"a".into(), vec![b"1".into()])]);
-        assert_eq!(read(text.as_bytes()), Ok(expected));
+        assert_eq!(read(text.as_bytes()).unwrap().history, expected);
         assert!(
             read(&text.as_bytes()[..80])
                 .unwrap_err()
                 .contains("cut off")
         );
+    }
+
+    #[test]
+    fn a_value_that_is_too_long_is_counted_and_its_rest_is_not_parsed() {
+        let longest = STANDARD.encode(vec![0; MAX_VALUE_BYTES]);
+        let long = "A".repeat(MAX_TEXT_BYTES) + "no base64";
+        let text = format!(
+            r#"{{"kvs":[{{"key":"YQ==","value":"{long}"}},{{"key":"Yg==","value":"{longest}"}}]}}"#
+        );
+        let recording = read(text.as_bytes()).unwrap();
+        assert_eq!(recording.skipped, 1);
+        assert_eq!(Vec::from_iter(recording.history.into_keys()), [b"b"]);
     }
 
     #[test]
@@ -182,7 +219,7 @@ mod tests {
             for _ in 0..=random.below(3) {
                 bytes[random.below(TEXT.len() as u32) as usize] = random.next_u64() as u8;
             }
-            let history = read(&bytes[..]).unwrap_or_default();
+            let history = read(&bytes[..]).unwrap_or_default().history;
             assert!(history.values().flatten().count() <= 3);
         }
     }
