@@ -31,6 +31,8 @@ mod history;
 mod host;
 #[cfg(feature = "http")]
 pub mod http;
+#[doc(hidden)]
+pub mod input;
 mod raw;
 mod refusal;
 mod reply;

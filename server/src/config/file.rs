@@ -9,13 +9,19 @@ use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use serde_saphyr::Spanned;
 use varve_client::display::without_secrets;
+use varve_client::input::read_text_file;
 
 use super::error::conceal;
 use super::options::{self, Group};
 use super::{ConfigError, etcd};
 
 /// Size limit of the config file.
-const MAX_FILE_BYTES: u64 = 1 << 20;
+const MAX_FILE_MIB: u64 = 1;
+/// Maximum number of keys and values in the config file, with its aliases expanded. Nested aliases
+/// multiply, and each value takes some hundred bytes.
+const MAX_VALUES: usize = 20_000;
+/// Maximum bytes of those keys and values.
+const MAX_TEXT_BYTES: usize = 4 << 20;
 /// The nested sections of etcd's config file, each with the prefix that turns its keys into flag names.
 const SECTIONS: [(&str, &str); 4] = [
     ("client-transport-security", ""),
@@ -37,6 +43,12 @@ const TYPOS: usize = 3;
 pub(super) enum ConfigFileError {
     #[error(transparent)]
     Syntax(Box<serde_saphyr::Error>),
+    #[error(
+        "with its aliases expanded, it has over {MAX_VALUES} keys and values or {} MiB of text, or is \
+         nested too deeply; remove all that is no setting",
+        MAX_TEXT_BYTES >> 20
+    )]
+    TooLarge,
     #[error("expected lines such as `name: n1`")]
     NoMapping,
     #[error("section {section:?} has no settings")]
@@ -56,15 +68,7 @@ pub(super) fn read(
         path: path.to_owned(),
         why,
     };
-    let size = std::fs::metadata(path)
-        .map_err(|error| failed(error.to_string()))?
-        .len();
-    if size > MAX_FILE_BYTES {
-        return Err(failed(format!(
-            "it has {size} bytes, and the limit is {MAX_FILE_BYTES}"
-        )));
-    }
-    let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
+    let text = read_text_file(path, MAX_FILE_MIB).map_err(|error| failed(error.to_string()))?;
     parse(&text, warnings).map_err(|error| failed(error.to_string()))
 }
 
@@ -136,6 +140,12 @@ fn document(text: &str) -> Result<BTreeMap<String, Value>, ConfigFileError> {
         }
     }
     let options = serde_saphyr::options! {
+        budget: serde_saphyr::budget! {
+            max_nodes: MAX_VALUES,
+            max_total_scalar_bytes: MAX_TEXT_BYTES,
+            max_recorded_anchor_events: 2 * MAX_VALUES,
+            max_recorded_anchor_bytes: MAX_TEXT_BYTES,
+        },
         duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins,
         // The lines around an error may have a password.
         with_snippet: false,
@@ -143,7 +153,10 @@ fn document(text: &str) -> Result<BTreeMap<String, Value>, ConfigFileError> {
         non_finite_float_policy: serde_saphyr::NonFiniteFloatPolicy::PassThrough,
     };
     let document = serde_saphyr::from_str_with_options(&text[..end], options);
-    let document = document.map_err(|error| ConfigFileError::Syntax(Box::new(error)))?;
+    let document = document.map_err(|error| match error.original_error() {
+        serde_saphyr::Error::Budget { .. } => ConfigFileError::TooLarge,
+        _ => ConfigFileError::Syntax(Box::new(error)),
+    })?;
     match as_written(document, text) {
         Value::Object(settings) => Ok(settings.into_iter().collect()),
         Value::Null => Ok(BTreeMap::new()),

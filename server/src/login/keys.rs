@@ -16,6 +16,7 @@ use tokio_rustls::rustls::pki_types::{
     AlgorithmIdentifier, PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id,
 };
 use tokio_rustls::rustls::sign::{SigningKey, public_key_to_spki};
+use varve_client::input;
 use varve_client::tls::TlsPolicy;
 use x509_parser::asn1_rs::Integer;
 use x509_parser::parse_x509_certificate;
@@ -283,7 +284,7 @@ impl Private {
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, KeyError> {
-    std::fs::read(file).map_err(|error| KeyError::Unreadable {
+    input::read_file(file, input::MAX_PEM_MIB).map_err(|error| KeyError::Unreadable {
         file: file.into(),
         error,
     })

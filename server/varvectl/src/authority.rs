@@ -13,6 +13,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
+use varve_client::input::{MAX_PEM_MIB, read_text_file};
 use varve_client::tls::files::certificates;
 use varve_client::tls::{TlsFiles, TlsPolicy};
 use varve_migrate::output::Output;
@@ -253,7 +254,7 @@ fn report(files: &KeyFiles, holder: &dyn Display, params: &CertificateParams) ->
 }
 
 pub(crate) fn read(path: &Path) -> CtlResult<String> {
-    fs::read_to_string(path).map_err(|error| in_file(path, &error))
+    read_text_file(path, MAX_PEM_MIB).map_err(|error| in_file(path, &error))
 }
 
 /// Writes a file completely or not at all, so that a running node never reads half of it.

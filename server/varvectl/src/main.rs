@@ -28,6 +28,7 @@ mod reference;
 mod restore;
 mod settings;
 mod srv;
+mod stdin;
 mod time;
 mod tuning;
 mod txn_parser;

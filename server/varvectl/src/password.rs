@@ -6,6 +6,7 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::failure::{CtlError, CtlResult, bail_args};
 use crate::output::{show, to_stdout};
+use crate::stdin;
 
 /// Asks for the password of the user that logs in.
 pub(crate) fn prompt() -> CtlResult<String> {
@@ -28,11 +29,7 @@ pub(crate) fn ask_new(user: &str) -> CtlResult<String> {
 
 /// Reads a line of standard input.
 pub(crate) fn read_line() -> CtlResult<String> {
-    let mut line = String::new();
-    io::stdin().read_line(&mut line).map_err(failed)?;
-    let end = line.trim_end_matches(['\r', '\n']).len();
-    line.truncate(end);
-    Ok(line)
+    Ok(stdin::line().map_err(failed)?.unwrap_or_default())
 }
 
 /// Prints `prompt` and reads a line. A terminal does not echo the input.

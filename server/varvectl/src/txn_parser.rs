@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::io::BufRead;
 
 use clap::{Parser, Subcommand};
+use varve_client::input::read_line;
 use varve_types::{Compare, CompareResult, CompareTarget, RequestOp, TxnRequest};
 
 use crate::arguments::{DelArgs, GetArgs, PutArgs};
@@ -14,6 +15,11 @@ use crate::commands::put::PutOp;
 use crate::failure::{CtlError, CtlResult, bail_input};
 use crate::go_format::{parse_int, quote, unquote};
 use crate::words;
+
+/// Size limit of a block. It leaves room for escapes in the largest request that a member takes.
+const MAX_BLOCK_MIB: u64 = 40;
+/// The bytes that each line counts for in addition to its text, for the memory of its operation.
+const LINE_BYTES: u64 = 256;
 
 /// A compare with owned bytes.
 #[derive(Debug, PartialEq, Eq)]
@@ -109,11 +115,13 @@ fn read_block<T>(
     parse: impl Fn(&str) -> CtlResult<T>,
 ) -> CtlResult<Vec<T>> {
     let mut items = Vec::new();
+    let mut bytes = 0;
     loop {
-        let mut line = Vec::new();
-        input
-            .read_until(b'\n', &mut line)
-            .map_err(CtlError::invalid_input)?;
+        let mut line = read_line(&mut *input, MAX_BLOCK_MIB).map_err(CtlError::invalid_input)?;
+        bytes += LINE_BYTES + line.len() as u64;
+        if bytes > MAX_BLOCK_MIB << 20 {
+            bail_input!("the transaction takes over {MAX_BLOCK_MIB} MiB; split it into several");
+        }
         if line.pop() != Some(b'\n') {
             bail_input!("EOF");
         }
@@ -223,7 +231,7 @@ fn parse_op(line: &str) -> CtlResult<OwnedOp> {
     Ok(match parsed.op {
         // A missing value cannot be read from standard input, which contains the
         // transaction.
-        TxnCommand::Put(args) => OwnedOp::Put(PutOp::new(&args, || None)?),
+        TxnCommand::Put(args) => OwnedOp::Put(PutOp::new(&args, || Ok(None))?),
         TxnCommand::Get(args) if args.at.is_some() => {
             bail_input!("`--at` cannot be used in a transaction")
         }

@@ -24,6 +24,7 @@ use tokio_rustls::rustls::{Error, RootCertStore};
 use super::TlsError;
 use super::error::fault_of;
 use super::restated::{SEQUENCE, readable};
+use crate::input::{MAX_PEM_MIB, read_file};
 use crate::tuning::TLS_FILE_POLL_INTERVAL;
 
 const SUPPORTED_KEYS: &str = "the key is damaged or of an unsupported kind: use RSA with 2048 to 4096 \
@@ -144,7 +145,7 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|source| TlsError::Read {
+    read_file(path, MAX_PEM_MIB).map_err(|source| TlsError::Read {
         path: path.to_owned(),
         source,
     })

@@ -1,6 +1,5 @@
 //! The command `put`.
 
-use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 
 use varve_types::PutRequest;
@@ -10,6 +9,7 @@ use crate::failure::{CtlError, CtlResult, bail_args};
 use crate::go_format::parse_int_radix;
 use crate::output::to_stdout;
 use crate::settings::Settings;
+use crate::stdin;
 
 /// A validated `put` from the command line or a transaction.
 #[derive(Debug)]
@@ -21,7 +21,10 @@ pub(crate) struct PutOp {
 
 impl PutOp {
     /// Validates the arguments. A missing value is read from `input`.
-    pub(crate) fn new(args: &PutArgs, input: impl FnOnce() -> Option<Vec<u8>>) -> CtlResult<Self> {
+    pub(crate) fn new(
+        args: &PutArgs,
+        input: impl FnOnce() -> CtlResult<Option<Vec<u8>>>,
+    ) -> CtlResult<Self> {
         let needs = || {
             CtlError::bad_args("put command needs 1 argument and input from stdin or 2 arguments")
         };
@@ -33,9 +36,7 @@ impl PutOp {
         let value = match (args.ignore_value, given) {
             (true, _) => Vec::new(),
             (false, Some(value)) => value,
-            (false, None) => input()
-                .filter(|value| !value.is_empty())
-                .ok_or_else(needs)?,
+            (false, None) => input()?.ok_or_else(needs)?,
         };
         let lease = parse_int_radix(&args.lease, 16).map_err(|reason| {
             CtlError::bad_args(format!("bad lease ID ({reason}), expecting ID in Hex"))
@@ -62,14 +63,8 @@ impl PutOp {
     }
 }
 
-fn standard_input() -> Option<Vec<u8>> {
-    let mut value = Vec::new();
-    std::io::stdin().lock().read_to_end(&mut value).ok()?;
-    Some(value)
-}
-
 pub(super) async fn run(args: &PutArgs, settings: &Settings) -> CtlResult {
-    let op = PutOp::new(args, standard_input)?;
+    let op = PutOp::new(args, stdin::value)?;
     let client = settings.client()?;
     let printer = settings.printer()?;
     let answer = client.put(&op.request()).await?;

@@ -2,7 +2,6 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
-use std::io::BufRead;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};
@@ -84,7 +83,7 @@ fn read_error(reason: impl Display) -> CtlError {
 fn standard_input() -> mpsc::Receiver<std::io::Result<String>> {
     let (lines, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
-        for line in std::io::stdin().lock().lines() {
+        while let Some(line) = crate::stdin::line().transpose() {
             if lines.blocking_send(line).is_err() {
                 return;
             }

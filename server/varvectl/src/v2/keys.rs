@@ -1,7 +1,5 @@
 //! Commands that read or write keys once.
 
-use std::io::Read;
-
 use varve_client::http::Method;
 use varve_client::{V2Node, V2Request, V2Response};
 
@@ -97,12 +95,8 @@ async fn write_value(
     let value = match args.args.get(1) {
         Some(value) => value.clone(),
         None => {
-            let mut value = String::new();
-            let read = std::io::stdin().lock().read_to_string(&mut value);
-            if read.is_err() || value.is_empty() {
-                return Err(bad_args("value required"));
-            }
-            value
+            let value = crate::stdin::value()?.and_then(|value| String::from_utf8(value).ok());
+            value.ok_or_else(|| bad_args("value required"))?
         }
     };
     let form = [("ttl", number(args.ttl)), ("value", value)];
