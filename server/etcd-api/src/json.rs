@@ -203,9 +203,7 @@ pub(crate) fn number(number: impl Display, is_quoted: bool, out: &mut Vec<u8>) {
 /// Parses the consecutive JSON messages in a request body.
 pub fn read_all<T: Body>(body: &[u8]) -> impl Iterator<Item = Result<T, serde_json::Error>> {
     let messages = serde_json::Deserializer::from_slice(body).into_iter();
-    messages
-        .map(|message| message.map(|Whole(message)| message))
-        .take(MAX_ELEMENTS)
+    messages.map(|message| message.map(|Whole(message)| message))
 }
 
 /// Wraps a top-level message, so that serde can deserialize it.

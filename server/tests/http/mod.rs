@@ -5,3 +5,5 @@ mod console;
 mod metrics;
 mod pages;
 mod v3;
+
+pub(crate) use self::v3::post;

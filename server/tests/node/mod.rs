@@ -14,6 +14,7 @@ mod history;
 mod increments;
 mod inspect;
 mod kill;
+mod large_inputs;
 mod leases;
 mod lock_command;
 mod locks;

@@ -13,7 +13,9 @@ use crate::tuning::LOCK_RETRY_INTERVAL;
 
 /// Maximum number of keys in a lock's queue, that is, with the prefix `<lock name>/`. A member keeps them in
 /// memory while its clients wait.
-const MAX_KEYS: i64 = 1_000_000;
+const MAX_KEYS: usize = 1_000_000;
+/// Estimated memory in bytes of a key in a queue, in addition to the lock's name.
+const KEY_BYTES: usize = 200;
 
 /// Returns the queue `name`, and opens it for its first client. Fails if the member has too many
 /// watches, or if too many keys start with the name.
@@ -29,9 +31,11 @@ fn open(service: &Arc<Service>, name: &[u8]) -> Result<LockQueue, WireError> {
     let (start, end) = keys.range();
     let view = service.node.view();
     let count = view.count(KeyRange::new(&start, &end), 0);
-    if count.map_err(|error| service.wire_error(&error, &view))? > MAX_KEYS {
+    let (_, room) = service.memory.usage();
+    let most = MAX_KEYS.min(room / (KEY_BYTES + name.len()));
+    if count.map_err(|error| service.wire_error(&error, &view))? > most as i64 {
         let text = format!(
-            "more than {MAX_KEYS} keys start with {:?}; choose another name",
+            "more than {most} keys start with {:?}; choose another name",
             String::from_utf8_lossy(&[name, b"/"].concat())
         );
         return Err(WireError::new(ErrorCode::TooManyInFlight, text));

@@ -25,6 +25,8 @@ use crate::service::{Gate, Guarded, Service};
 
 /// Largest body of a request.
 const MAX_BODY_BYTES: usize = 1 << 20;
+/// Estimated memory in bytes of a role or a pattern in a reply, in addition to its text.
+const PATTERN_BYTES: usize = 64;
 
 /// The HTTP status and message of a rejected request.
 type Refusal = (StatusCode, String);
@@ -138,7 +140,7 @@ pub(super) async fn answer(gate: &Gate, path: &str, request: Request<Incoming>) 
     }
     let answered = match (&method, &parts[..]) {
         (_, ["enable"]) => switch(service, known, &method).await,
-        (_, ["users"]) => Ok(json_reply(&BTreeMap::from([("users", users(known))]))),
+        (_, ["users"]) => list_users(known, service.memory.reply_bytes),
         (_, ["roles"]) => Ok(json_reply(&BTreeMap::from([("roles", roles(known))]))),
         (&Method::GET, ["users", name]) => user(known, name).map(|user| json_reply(&user)),
         (&Method::GET, ["roles", name]) => role(known, name).map(|role| json_reply(&role)),
@@ -222,10 +224,34 @@ async fn switch(service: &Guarded, known: Accounts<'_>, method: &Method) -> Auth
     Ok(ok(JSON, ""))
 }
 
-/// Returns all users, or `None` if there are none.
-fn users(known: Accounts<'_>) -> Option<Vec<Shown<'_>>> {
-    let users = known.auth.users().filter_map(|name| user(known, name).ok());
-    Some(users.collect::<Vec<_>>()).filter(|users| !users.is_empty())
+/// Lists all users with the permissions of their roles. Fails if that would take over `max_bytes` of
+/// memory, because the reply repeats a role for each of its users.
+fn list_users(known: Accounts<'_>, max_bytes: usize) -> AuthResult {
+    let auth = known.auth;
+    let size = |name| {
+        let permissions = auth.role(name).into_iter().flatten();
+        let sizes = permissions.map(|permission| PATTERN_BYTES + permission.key.len());
+        (name, PATTERN_BYTES + name.len() + sizes.sum::<usize>())
+    };
+    let sizes: BTreeMap<_, _> = auth.roles().map(size).collect();
+    let users = auth.users().filter_map(|name| auth.user(name));
+    let granted = users.flat_map(|user| &user.roles);
+    if granted
+        .filter_map(|role| sizes.get(role.as_str()))
+        .sum::<usize>()
+        > max_bytes
+    {
+        let text = "auth: The permissions of all users are too large for one reply. \
+                    Use `varvectl user list`, and ask for each user.";
+        return Err((StatusCode::BAD_REQUEST, text.to_owned()));
+    }
+    let users: Vec<_> = auth
+        .users()
+        .filter_map(|name| user(known, name).ok())
+        .collect();
+    // As in etcd, an empty list is `null`.
+    let users = Some(users).filter(|users| !users.is_empty());
+    Ok(json_reply(&BTreeMap::from([("users", users)])))
 }
 
 fn roles(known: Accounts<'_>) -> Vec<RoleText> {

@@ -98,25 +98,27 @@ pub(super) fn find(tree: Tree<'_>, path: &[u8]) -> Result<Option<TreeNode>, Mvcc
 /// Returns `path` and the paths of its parent directories, without the root.
 pub(super) fn ancestry(path: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
     let slashes = (1..path.len()).filter(|at| path[*at] == b'/');
-    let ends: Vec<_> = slashes
-        .chain((!path.is_empty()).then_some(path.len()))
-        .collect();
-    ends.into_iter().map(|end| &path[..end])
+    let ends = slashes.chain((!path.is_empty()).then_some(path.len()));
+    ends.map(|end| &path[..end])
 }
 
 /// Returns the error for a v2 `path` that does not exist. It names the first component that is
 /// missing, or that is a file.
 pub(super) fn missing(tree: Tree<'_>, path: &[u8]) -> Result<V2Error, MvccError> {
-    for part in ancestry(path) {
+    // The parents of a directory are directories too, so a binary search finds the first other part.
+    let parts: Vec<_> = ancestry(path).collect();
+    let mut error = (Code::KEY_NOT_FOUND, path);
+    let mut unknown = &parts[..];
+    while let (before, [part, after @ ..]) = unknown.split_at(unknown.len() / 2) {
+        unknown = before;
         match find(tree, part)? {
-            None => return Ok(V2Error::at(Code::KEY_NOT_FOUND, part, tree.revision())),
-            Some(node) if !node.is_dir && part != path => {
-                return Ok(V2Error::at(Code::NOT_DIRECTORY, part, tree.revision()));
-            }
-            Some(_) => {}
+            Some(node) if node.is_dir => unknown = after,
+            Some(_) if *part != path => error = (Code::NOT_DIRECTORY, part),
+            _ => error = (Code::KEY_NOT_FOUND, part),
         }
     }
-    Ok(V2Error::at(Code::KEY_NOT_FOUND, path, tree.revision()))
+    let (code, part) = error;
+    Ok(V2Error::at(code, part, tree.revision()))
 }
 
 /// Limits on the keys scanned and the memory used for a v2 directory listing.

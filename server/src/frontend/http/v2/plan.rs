@@ -42,6 +42,14 @@ pub(super) struct V2Write {
     pub(super) prev_index: i64,
 }
 
+/// The limits of a transaction. They also limit the directories that one write creates, because
+/// each of them takes an operation with its whole path.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct PlanLimits {
+    pub(super) operations: usize,
+    pub(super) bytes: usize,
+}
+
 /// A condition on the store that a planned v2 write relies on. It becomes a compare of the
 /// transaction.
 #[derive(Debug)]
@@ -80,6 +88,7 @@ pub(super) struct WritePlan {
     pub(super) key: Vec<u8>,
     /// The id of the lease to create and attach to the key if this `/v2` write has a time to live.
     lease: i64,
+    limits: PlanLimits,
 }
 
 impl WritePlan {
@@ -90,6 +99,7 @@ impl WritePlan {
         write: &V2Write,
         lease: i64,
         ttl: i64,
+        limits: PlanLimits,
     ) -> Result<Self, ViewRefusal> {
         match (write.path.is_empty(), write.kind) {
             (false, _) | (_, WriteKind::CreateInOrder) => {}
@@ -102,6 +112,7 @@ impl WritePlan {
                 _ => find(tree, &write.path)?,
             },
             lease,
+            limits,
             ..Self::default()
         };
         let put = NodePut {
@@ -192,22 +203,18 @@ impl WritePlan {
 
     /// Creates the missing marker keys of the parent directories of `path`.
     fn create_parents(&mut self, tree: Tree<'_>, path: &[u8]) -> Result<(), ViewRefusal> {
-        let parents = || ancestry(path).filter(|part| part.len() < path.len());
-        let Some(parent) = parents().next_back() else {
-            return Ok(());
-        };
-        let (marker, _) = below(parent);
-        if tree.get(&marker, |_| ())?.is_some() {
-            self.expects.push(Expect::Present(marker));
-            return Ok(());
+        let parents = self.unmarked_parents(tree, path)?;
+        if parents.is_empty() {
+            let parent = ancestry(path).nth_back(1);
+            self.expects
+                .extend(parent.map(|parent| Expect::Present(below(parent).0)));
         }
         let mut is_new = false;
-        for part in parents() {
+        for part in parents.into_iter().rev() {
             let (marker, end) = below(part);
             let found = if is_new { None } else { find(tree, part)? };
             match found {
                 Some(node) if !node.is_dir => return refuse(tree, Code::NOT_DIRECTORY, part),
-                Some(node) if node.has_key => continue,
                 Some(_) => self.expects.push(Expect::Absent(marker.clone())),
                 // If this directory is new, so are its subdirectories.
                 None if is_new => {}
@@ -224,6 +231,30 @@ impl WritePlan {
             self.put(marker, Some(Vec::new()), node);
         }
         Ok(())
+    }
+
+    /// Returns the parent directories of `path` below the nearest one with a marker key, the deepest
+    /// first. Fails as soon as their markers exceed the limits.
+    fn unmarked_parents<'p>(
+        &self,
+        tree: Tree<'_>,
+        path: &'p [u8],
+    ) -> Result<Vec<&'p [u8]>, ViewRefusal> {
+        let mut parents = Vec::new();
+        let mut bytes = 0;
+        for parent in ancestry(path).rev().skip(1) {
+            if tree.get(&below(parent).0, |_| ())?.is_some() {
+                break;
+            }
+            parents.push(parent);
+            bytes += parent.len();
+            if parents.len() >= self.limits.operations || bytes > self.limits.bytes {
+                let cause = "the path has more new directories than --max-txn-ops and \
+                             --max-request-bytes allow in one write; create some of them first";
+                return Err(V2Error::invalid(Code::BAD_FORM, cause).into());
+            }
+        }
+        Ok(parents)
     }
 
     fn update(&mut self, tree: Tree<'_>, write: &V2Write, put: NodePut) -> Result<(), ViewRefusal> {

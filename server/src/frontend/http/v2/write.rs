@@ -15,7 +15,7 @@ use super::error::{Code, V2Error, ViewRefusal};
 use super::json::{NodeChange, NodeEnd, Times};
 use super::lease_times::times_of;
 use super::node::TreeNode;
-use super::plan::{V2Write, WriteKind, WritePlan};
+use super::plan::{PlanLimits, V2Write, WriteKind, WritePlan};
 use super::prefix::Tree;
 use crate::service::{Guarded, random_id};
 
@@ -45,6 +45,10 @@ pub(super) async fn write(
     write: &V2Write,
     access: NodeAccess<'_>,
 ) -> Result<Done, V2Error> {
+    let limits = PlanLimits {
+        operations: service.limits.store.max_txn_ops,
+        bytes: service.limits.request_bytes,
+    };
     let mut is_current = false;
     for _ in 0..ATTEMPTS {
         let view = access.view(service, !is_current).await?.view;
@@ -57,7 +61,7 @@ pub(super) async fn write(
             view: &view,
             prefix: access.prefix,
         };
-        let planned = WritePlan::new(tree, write, lease, ttl);
+        let planned = WritePlan::new(tree, write, lease, ttl, limits);
         let mut plan = match planned {
             Ok(plan) => plan,
             Err(ViewRefusal::Store(error)) => return Err(service.wire_error(&error, &view).into()),

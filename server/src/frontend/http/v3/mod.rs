@@ -130,16 +130,16 @@ impl RawRequest {
         &mut self,
         method: impl StreamMethod<Requests<Q>, M>,
     ) -> BodyResult {
-        let Some(messages) = self.input.later.take() else {
-            let requests = self.all()?;
-            return self
-                .spawn(method, requests, pending(), failure::line_unless_resumable)
-                .await;
-        };
         // Only lease keep-alive requests are this small. They get a longer queue, so that several
         // share one round trip to the leader.
         let is_tiny = size_of::<Q>() <= size_of::<i64>();
         let (sender, requests) = mpsc::channel(if is_tiny { api::MAX_RENEWED } else { 1 });
+        let Some(messages) = self.input.later.take() else {
+            let decoding = decode_body(self.checked_body::<Q>()?, sender);
+            return self
+                .spawn(method, requests, decoding, failure::line_unless_resumable)
+                .await;
+        };
         let decoding = decode(Arc::clone(&self.service), messages, sender);
         self.spawn(method, requests, decoding, failure::line).await
     }
@@ -190,27 +190,32 @@ impl RawRequest {
         message.map_err(|error| malformed(&self.service.metrics, code::INVALID_ARGUMENT, &error))
     }
 
-    /// Decodes the requests in the body, up to the first invalid one. Fails if the very first is
-    /// invalid.
-    fn all<T: Body>(&mut self) -> Result<Requests<T>, Failure> {
-        let body = std::mem::take(&mut self.input.body);
-        let mut messages = Vec::new();
-        for message in json::read_all(&body) {
-            match message {
-                Ok(message) => messages.push(message),
-                Err(error) if messages.is_empty() => {
-                    return Err(malformed(&self.service.metrics, code::UNKNOWN, &error));
-                }
-                Err(_) => break,
-            }
+    /// Returns the body of a stream, with its memory reserved. Fails if any of its requests is invalid,
+    /// because that one and all later ones would be lost. As in etcd, text after the last is ignored.
+    fn checked_body<T: Body>(&mut self) -> Result<Bytes, Failure> {
+        let mut body = std::mem::take(&mut self.input.body);
+        let last = body.iter().rposition(|byte| b"{}".contains(byte));
+        if let Some(last) = last.filter(|last| body[*last] == b'}') {
+            body.truncate(last + 1);
         }
-        let (sender, requests) = mpsc::channel(messages.len().max(1));
-        for message in messages {
-            // The channel has room for all messages.
-            let _ = sender.try_send(message);
+        let invalid = json::read_all::<T>(&body).find_map(Result::err);
+        if let Some(error) = invalid {
+            return Err(malformed(&self.service.metrics, code::UNKNOWN, &error));
         }
-        Ok(requests)
+        Ok(self.service.account().keep(body)?)
     }
+}
+
+/// Passes the requests in a checked body to their method, as fast as it takes them. Never returns.
+async fn decode_body<Q: Body>(body: Bytes, requests: mpsc::Sender<Q>) -> Failure {
+    for request in json::read_all(&body).map_while(Result::ok) {
+        if requests.send(request).await.is_err() {
+            break;
+        }
+    }
+    // The method still executes the requests that it has received.
+    drop((body, requests));
+    pending().await
 }
 
 /// Passes the requests in the messages of a WebSocket to their method. Returns at the first invalid one.
