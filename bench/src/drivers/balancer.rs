@@ -290,7 +290,7 @@ mod tests {
             let socket = listener.accept().await.unwrap().0;
             let mut connection = h2::server::handshake(socket).await.unwrap();
             while let Some(Ok((_, mut respond))) = connection.accept().await {
-                let head = http::Response::builder().header("grpc-status", "0");
+                let head = Response::builder().header("grpc-status", "0");
                 let body = respond.send_response(head.body(()).unwrap(), false);
                 body.unwrap().send_data(EMPTY_MESSAGE, true).unwrap();
             }

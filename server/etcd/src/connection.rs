@@ -10,13 +10,14 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, FusedFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use h2::server::Builder;
+use h2::server::{Builder, SendResponse};
 use h2::{Reason, RecvStream};
 use http::Request;
-use tokio::io::{copy, sink};
+use tokio::io::{AsyncRead, copy, sink};
 use tokio::time::{sleep, timeout, timeout_at};
 use varve::client_port::Http2Client;
 use varve::memory::Stall;
@@ -120,10 +121,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
                     let call = call::answer(&link, request, respond, &mut table);
                     calls.extend(call.map(Either::Left));
                 } else {
-                    let id = respond.stream_id().as_u32();
-                    link.turn_away.begin(service, id, None);
-                    let page = pages::answer(&link, request, respond);
-                    calls.push(Either::Right(Box::pin(page)));
+                    calls.push(Either::Right(begin_page(&link, request, respond)));
                 }
             }
             calls.extend(table.take_batches(&link).map(Either::Right));
@@ -134,18 +132,33 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
         }
     });
     turns.await?;
-    // Drain the input before closing. Otherwise the kernel resets the connection, and the client
-    // loses the last replies.
     drop((calls, table, connection));
     if is_open {
-        let patience = if delay.is_claimed() {
-            service.request_timeout()
-        } else {
-            CONNECTION_LINGER_TIMEOUT
-        };
-        let _ = timeout(patience, copy(&mut input, &mut sink())).await;
+        linger(service, &delay, input).await;
     }
     Ok(())
+}
+
+/// Starts a request that is not gRPC. Returns the future that answers it.
+fn begin_page(
+    link: &CallContext,
+    request: Request<RecvStream>,
+    respond: SendResponse<Bytes>,
+) -> BoxFuture<'_, ()> {
+    let id = respond.stream_id().as_u32();
+    link.turn_away.begin(&link.service, id, None);
+    Box::pin(pages::answer(link, request, respond))
+}
+
+/// Drains the input until the client closes the connection. Otherwise the kernel would reset the
+/// connection, and the client would lose the last replies.
+async fn linger(service: &Service, delay: &StopDelay, mut input: impl AsyncRead + Unpin) {
+    let patience = if delay.is_claimed() {
+        service.request_timeout()
+    } else {
+        CONNECTION_LINGER_TIMEOUT
+    };
+    let _ = timeout(patience, copy(&mut input, &mut sink())).await;
 }
 
 /// Returns whether a request may begin. Most clients retry a refused request, even a write.

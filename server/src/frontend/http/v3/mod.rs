@@ -136,9 +136,13 @@ impl RawRequest {
         let (sender, requests) = mpsc::channel(if is_tiny { api::MAX_RENEWED } else { 1 });
         let Some(messages) = self.input.later.take() else {
             let decoding = decode_body(self.checked_body::<Q>()?, sender);
-            return self
-                .spawn(method, requests, decoding, failure::line_unless_resumable)
-                .await;
+            // A client that requires a leader has asked for an error, and gets one from etcd too.
+            let last = if self.gate.needs_leader {
+                failure::line
+            } else {
+                failure::line_unless_resumable
+            };
+            return self.spawn(method, requests, decoding, last).await;
         };
         let decoding = decode(Arc::clone(&self.service), messages, sender);
         self.spawn(method, requests, decoding, failure::line).await
