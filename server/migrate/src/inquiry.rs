@@ -172,9 +172,10 @@ impl<'n> Inquiry<'n> {
             refuse!("the system call filter of unit {name} kills Varve: {advice}");
         }
         // With `SystemCallErrorNumber=`, a forbidden call looks like any other failure.
-        let hint = match self.unit.property("SystemCallFilter")?.as_str() {
-            "" | "~" => String::new(),
-            _ => format!("\nIf the unit's system call filter is the cause, {advice}"),
+        let hint = if self.unit.filters_calls()? {
+            format!("\nIf the unit's system call filter is the cause, {advice}")
+        } else {
+            String::new()
         };
         match said.trim() {
             "" => refuse!("unit {name} cannot start Varve:\n{}{hint}", copy.journal()),

@@ -80,6 +80,11 @@ impl Unit<'_> {
         }
     }
 
+    /// Returns whether the unit has a `SystemCallFilter=`.
+    pub fn filters_calls(self) -> Result<bool> {
+        Ok(!matches!(&*self.property("SystemCallFilter")?, "" | "~"))
+    }
+
     /// Returns those of `calls` that the unit's `SystemCallFilter=` forbids.
     #[deprecated(
         note = "no list of calls is complete: run the node in the unit, as `Inquiry` does"

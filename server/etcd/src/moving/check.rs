@@ -15,8 +15,8 @@ use super::arguments::{Access, HostArgs, RehearsalArgs};
 use super::error::{MoveError, Result, refuse, say};
 use super::etcd::Etcd;
 use super::pages::PageRange;
-use super::rehearsal;
-use super::signals::Alarms;
+use super::signals::{Alarms, Replacer};
+use super::{rehearsal, unit_filter};
 use crate::tuning::{PAUSE_BASE, PAUSE_WRITES};
 
 /// Number of keys per page when listing etcd's keys. The page is limited because etcd reads the
@@ -30,7 +30,12 @@ const KEY_SPACE_FACTOR: u64 = 3;
 
 /// Prints each finding of the check. Fails if a finding prevents the move. `engine` is the storage
 /// engine of the copy, if there is one. Without a copy, the check loads a snapshot itself.
-pub(super) fn run(access: &Access, host: &HostArgs, engine: Option<&str>) -> Result<()> {
+pub(super) fn run(
+    access: &Access,
+    host: &HostArgs,
+    engine: Option<&str>,
+    replacer: Replacer,
+) -> Result<()> {
     let dir = host.dir();
     let identity = dir.identity()?;
     let etcd = Etcd::connect(access, Some(identity))?;
@@ -54,6 +59,13 @@ pub(super) fn run(access: &Access, host: &HostArgs, engine: Option<&str>) -> Res
     })?;
     found.notes.iter().for_each(|note| say!("note: {note}"));
     found.problems.iter().for_each(|text| check.problem(text));
+    // `move prepare` tries the unit itself.
+    if check.problems == 0
+        && matches!(replacer, Replacer::Operator)
+        && let Some(problem) = unit_filter::problem(host)?
+    {
+        check.problem(&problem);
+    }
     if engine.is_none() && has_room && check.problems == 0 {
         check.load(&etcd, host)?;
     }

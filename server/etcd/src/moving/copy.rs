@@ -60,10 +60,10 @@ pub(super) fn run(
             say!("an earlier run has sealed the copy at revision {revision}")
         }
         Some((revision, None)) => {
-            check::run(access, host, Some(engine))?;
+            check::run(access, host, Some(engine), replacer)?;
             say!("continuing the copy of an earlier run at revision {revision}");
         }
-        None => check::run(access, host, Some(engine))?,
+        None => check::run(access, host, Some(engine), replacer)?,
     }
     let mut restarts = 0;
     let mut reported = String::new();

@@ -32,6 +32,7 @@ mod snapshot;
 mod successor;
 mod switch;
 mod undo;
+mod unit_filter;
 
 use std::process::ExitCode;
 
@@ -58,7 +59,7 @@ fn run(cli: MoveCli) -> Result<()> {
     let access = cli.access.complete()?;
     match cli.command {
         MoveCommand::Prepare(args) => prepare::run(&access, &args),
-        MoveCommand::Check(host) => check::run(&access, &host, None),
+        MoveCommand::Check(host) => check::run(&access, &host, None, Replacer::Operator),
         MoveCommand::Copy { host, engine } => {
             copy::run(&access, &host, engine, Replacer::Operator, &mut || Ok(())).map(drop)
         }

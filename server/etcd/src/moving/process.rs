@@ -12,6 +12,7 @@ use rustix::thread::{
     CapabilitySet, capabilities, move_into_link_name_space, set_capabilities,
     set_keep_capabilities, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
 };
+use varve_migrate::service::Unit;
 
 /// A process, identified by its directory in `/proc`.
 pub(super) struct Process(PathBuf);
@@ -52,6 +53,15 @@ impl Process {
     /// replaced.
     pub(super) fn program(&self) -> PathBuf {
         self.0.join("exe")
+    }
+
+    /// Returns the name of the service of systemd whose main process this is.
+    pub(super) fn unit(&self) -> Option<String> {
+        let groups = fs::read_to_string(self.0.join("cgroup")).ok()?;
+        let mut names = groups.lines().filter_map(|line| line.rsplit('/').next());
+        let name = names.find(|name| name.ends_with(".service"))?;
+        let main = Unit(name).process().ok()??;
+        self.0.ends_with(main.to_string()).then(|| name.to_owned())
     }
 
     /// Returns whether another process runs the same program.

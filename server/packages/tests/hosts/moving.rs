@@ -335,6 +335,13 @@ fn a_host_is_prepared_only_if_a_node_works_under_the_system_call_filter_of_its_u
         assert_has(&said.unwrap_err(), advice);
         site.on(1, "test ! -e /var/lib/etcd/member.trial").unwrap();
     }
+    for command in ["check", "copy"] {
+        let said = site.on(
+            1,
+            &format!("./varve-etcd move {command} --data-dir /var/lib/etcd"),
+        );
+        assert_has(&said.unwrap_err(), advice);
+    }
     let advised = edit(&format!("SystemCallFilter=@basic-io\n{advice}"));
     site.on(1, &advised).unwrap();
     assert_has(&site.switch(&switch).unwrap(), "Varve serves");
