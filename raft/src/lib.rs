@@ -66,8 +66,9 @@ mod wire;
 pub use auth::{Auth, GUEST, ROOT, Role, User};
 pub use config::{CheckOthers, CheckRestored, Config, Joining, StoreOpener};
 pub use consensus::leases::LeaseTime;
-pub use consensus::proposals::{MAX_PROPOSAL_BYTES, least_version_for};
+pub use consensus::proposals::MAX_PROPOSAL_BYTES;
 pub use data_dir::REMOVED_HINT;
+pub use data_dir::earlier_peers::peers_of_earlier_release;
 pub use data_dir::heal::{
     Damaged, Healing, engine_of, had_member, healed_from, set_aside, set_removed_aside,
 };

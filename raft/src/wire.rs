@@ -17,7 +17,7 @@
 //! from, term, log term, index, commit, commit term, reject hint, request snapshot, priority),
 //! context, entries (`[u32 count]`, then for each `[u8 type][u64 term][u64 index]` and data),
 //! and with flag 2 a snapshot's metadata. A byte string begins with its length as `u32`.
-//! Integers are little-endian. From cluster version 4 on, the log term of a proposal and of a request
+//! Integers are little-endian. The log term of a proposal and of a request
 //! for a read index is the term of its sender.
 //!
 //! raft-rs could encode its messages as protobuf. But that decoder recurses without a bound on

@@ -431,10 +431,6 @@ pub(crate) const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Lower bound of the timeout for a ping to another member, as a multiple of the Raft election timeout.
 pub(crate) const PEER_ANSWER_ELECTION_TIMEOUTS: u32 = 3;
 
-/// Ping timeout for a member that runs release 0.2.0 or earlier. It is long because such a member stays
-/// silent until it has received all data queued ahead of the ping.
-pub(crate) const OLD_PEER_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// Interval at which a member sends unsolicited ping replies while it receives data from a peer. They keep
 /// the peer from timing out when its ping is queued behind a large message.
 pub(crate) const PEER_RECEIPT_INTERVAL: Duration = Duration::from_millis(1500);

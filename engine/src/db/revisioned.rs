@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use varve_types::{
     ApiError, Command, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, KeyRange,
-    KeyValue, KeyValueRef, RangeRequest, RangeResponse, Rule, TxnRequest, TxnResponse,
+    KeyValue, KeyValueRef, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 
 use super::backup;
@@ -27,7 +27,7 @@ use crate::backend::{
 use crate::btree;
 use crate::disk::Disk;
 use crate::mvcc::{
-    BatchOptions, CommandResponse, LATEST, MvccReport, Reader, Reply, Store, View, least_version,
+    BatchOptions, CommandResponse, LATEST, MvccReport, Reader, Reply, Store, View, has_long_key,
     validate, validate_range, validate_read_txn,
 };
 use crate::wal::WalStats;
@@ -205,9 +205,7 @@ impl Db {
     /// writes](super::DbError#errors-of-writes).
     pub fn apply(&self, command: &Command<'_>) -> Result<(i64, CommandResponse)> {
         validate(command, &self.options.limits)?;
-        // Rejects commands that need a newer cluster version, such as puts of long keys. An earlier
-        // release may open the store, and would not find such a key.
-        if least_version(command).has(Rule::LongRequests) {
+        if has_long_key(command) {
             return Err(ApiError::RequestTooLarge.into());
         }
         if matches!(command, Command::MemberAttributes(_)) {

@@ -419,7 +419,7 @@ impl WriteTxn<'_> {
     /// Applies further commands by the rules of an embedded store. Its log records no cluster version,
     /// so the rules must stay those by which a released record was applied.
     pub(crate) fn follow_embedded_rules(&mut self) {
-        self.writer.version = ClusterVersion::SEVENTH;
+        self.writer.version = ClusterVersion(7);
     }
 
     /// Gives further commands the time at which the leader appended them, in seconds since 1970, instead of

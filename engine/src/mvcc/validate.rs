@@ -31,46 +31,8 @@ pub fn validate(command: &Command<'_>, limits: &Limits) -> Result<()> {
     check_shape(command, ClusterVersion::NEWEST)
 }
 
-/// Returns the lowest cluster version at which all members apply `command` alike. A member must not
-/// propose the command below that version.
-pub fn least_version(command: &Command<'_>) -> ClusterVersion {
-    if has_long_key(command) {
-        return Rule::LongRequests.since();
-    }
-    let Command::Txn(txn) = command else {
-        return ClusterVersion::FIRST;
-    };
-    let is_new = |ops: &[RequestOp<'_>]| {
-        let mut puts = None;
-        let mut cleared = None::<&[u8]>;
-        let mut leases = BTreeSet::new();
-        let mut left: Vec<_> = ops.iter().collect();
-        while let Some(op) = left.pop() {
-            match op {
-                RequestOp::Put(put) if put.node.ttl > 0 && leases.contains(&put.lease) => {
-                    return true;
-                }
-                RequestOp::Put(put) => {
-                    puts = puts.max(Some(put.key));
-                    leases.extend((put.node.ttl > 0).then_some(put.lease));
-                }
-                RequestOp::DeleteRange(delete) if delete.range_end == b"\0" => {
-                    cleared = Some(delete.key.min(cleared.unwrap_or(delete.key)));
-                }
-                RequestOp::Txn(nested) => left.extend(nested.success.iter().chain(&nested.failure)),
-                _ => {}
-            }
-        }
-        cleared.is_some() && cleared <= puts
-    };
-    if is_new(&txn.success) || is_new(&txn.failure) {
-        return Rule::PutAfterOpenDeletion.since();
-    }
-    ClusterVersion::FIRST
-}
-
 /// Returns whether `command` may put a key of more than [`MAX_KEY_BYTES`].
-fn has_long_key(command: &Command<'_>) -> bool {
+pub(crate) fn has_long_key(command: &Command<'_>) -> bool {
     fn within(txn: &TxnRequest<'_>) -> bool {
         txn.success.iter().chain(&txn.failure).any(|op| match op {
             RequestOp::Put(put) => put.key.len() > MAX_KEY_BYTES,
@@ -88,7 +50,7 @@ fn has_long_key(command: &Command<'_>) -> bool {
 /// Does the checks of [`validate`] that do not depend on a member's settings.
 pub(super) fn check_shape(command: &Command<'_>, version: ClusterVersion) -> Result<()> {
     match command {
-        _ if !version.has(Rule::LongRequests) && has_long_key(command) => {
+        _ if !version.has(Rule::LongKeys) && has_long_key(command) => {
             Err(ApiError::RequestTooLarge)
         }
         Command::Put(put) => check_put(put),
@@ -414,23 +376,6 @@ mod tests {
         assert_eq!(of(vec![delete(b"a", b"c"), put(b"c")]), Ok(()));
         assert_eq!(of(vec![delete(b"c", b"a"), put(b"b")]), Ok(()));
         assert_eq!(of(vec![delete(b"a", b"c"), delete(b"b", b"d")]), Ok(()));
-    }
-
-    #[test]
-    fn a_put_into_an_open_range_that_its_txn_deletes_needs_cluster_version_2() {
-        let open = || delete(b"b", b"\0");
-        for (success, failure, version) in [
-            (vec![open(), put(b"b")], vec![], 2),
-            (vec![], vec![txn(vec![], vec![put(b"c")]), open()], 2),
-            (vec![open(), put(b"a")], vec![], 1),
-            (vec![open()], vec![put(b"b")], 1),
-            (vec![delete(b"a", b"b"), put(b"b")], vec![], 1),
-        ] {
-            let RequestOp::Txn(txn) = txn(success, failure) else {
-                unreachable!()
-            };
-            assert_eq!(least_version(&Command::Txn(txn)), ClusterVersion(version));
-        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::error::Result;
 use super::record::{self, Flaw, HEADER_BYTES as RECORD_HEADER_BYTES, Header, KIND_SEAL};
 use super::recovery::{self, Recovered};
 use super::scan::ScanWindow;
-use super::segment::{Segment, SegmentFile, number_of, segment_path};
+use super::segment::{NEWEST_VERSION, Segment, SegmentFile, number_of, segment_path};
 use super::types::{Identity, Lsn};
 use crate::disk::{Disk, OpenMode};
 
@@ -53,6 +53,27 @@ pub enum Item<'i> {
         /// The reason why the first bad record is invalid.
         flaw: Flaw,
     },
+}
+
+/// Returns whether the log in `dir` has the format that this release gives the log of a node. Reads only the
+/// headers of its segments.
+///
+/// # Errors
+/// `Disk` if the directory or a segment cannot be read.
+pub fn has_newest_format(disk: &dyn Disk, dir: &Path) -> Result<bool> {
+    for number in disk
+        .list(dir)?
+        .iter()
+        .filter_map(|name| number_of(name, "wal"))
+    {
+        let path = segment_path(dir, number);
+        let file = disk.open(&path, OpenMode::Existing)?;
+        let header = SegmentFile::read(number, path, file)?.header;
+        if header.is_some_and(|header| header.version >= NEWEST_VERSION) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Visits the log in `dir` from its start, until `visit` breaks.

@@ -218,7 +218,7 @@ fn members_on_every_engine_give_the_same_replies_and_hashes_also_at_the_limits()
 
 #[test]
 fn the_agreement_check_catches_that_limits_depend_on_compression_at_cluster_version_2() {
-    let found = disagreement(ClusterVersion::SECOND).unwrap_or_default();
+    let found = disagreement(ClusterVersion(2)).unwrap_or_default();
     assert!(found.contains("Lz4"), "{found}");
 }
 

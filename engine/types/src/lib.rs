@@ -54,9 +54,9 @@ pub use rule::Rule;
 pub use text::counted;
 pub use view::{EventRef, KeyValueRef};
 
-/// Maximum key length in bytes in an embedded store, and in a cluster below cluster version 3.
+/// Maximum key length in bytes in an embedded store.
 pub const MAX_KEY_BYTES: usize = 1920;
-/// Longest key that a node accepts from cluster version 3 on (16 KiB), with any storage engine.
+/// Longest key that a node accepts (16 KiB), with any storage engine.
 pub const MAX_LONG_KEY_BYTES: usize = 16 << 10;
 /// Key length in bytes that every storage engine must support: a user key, plus the 8-byte lease id that
 /// prefixes it in the lease-to-key index.

@@ -1,44 +1,25 @@
-//! The behaviour that depends on the cluster version.
+//! The rules for applying log entries that depend on the cluster version.
 
 use crate::ClusterVersion;
 
 /// A rule that a member may follow only once all members support it.
+///
+/// No running cluster lacks a rule of [`ClusterVersion::OLDEST`]. But the log of an earlier release may have
+/// entries from before a rule began, and each member must apply those as that release did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rule {
-    /// History is compacted early to stay within the quota.
-    EarlyCompaction,
-    /// A transaction may delete an open range and put a key in it.
-    PutAfterOpenDeletion,
-    /// The version is part of the membership, and members announce it in their handshake.
-    AnnouncedVersions,
-    /// Keys may have 16 KiB, and requests 32 MiB.
-    LongRequests,
+    /// Keys may have 16 KiB.
+    LongKeys,
     /// The limit for previous values counts them before compression.
     PlainReplyLimit,
     /// A negative revision in a transaction counts as compacted, and no range is truncated.
     TxnRangesAsInEtcd,
     /// A transaction whose reply would be truncated is rejected before its first write.
     RehearsedTxns,
-    /// With three voters, the leader and one follower commit entries and confirm reads.
-    QuorumOfTwo,
-    /// A proposal may be appended only in the term in which it was sent.
-    TermBoundProposals,
-    /// Each entry has the leader's timestamp.
-    DatedEntries,
-    /// A refused connection to the leader starts an election.
-    QuickElections,
-    /// Voters report their health and their links to all members.
-    Reports,
-    /// A member that starts gets the deadlines of leases from the leader.
-    KeptLeaseDeadlines,
-    /// A member answers while it receives a long message, so silence means a dead connection.
-    PromptPingAnswers,
-    /// The key that signs tokens is random, and each member checks the revocation of tokens.
+    /// Disabling authentication revokes all tokens.
     RevocableTokens,
-    /// Links between members and snapshot files are compressed.
-    CompressedStreams,
-    /// The member that proposes a transaction compresses its values.
+    /// The member that proposes a transaction may compress its values.
     CompressedTxns,
     /// History is compacted early only when the quota is nearly used.
     LongHistory,
@@ -57,30 +38,18 @@ pub enum Rule {
 impl Rule {
     /// Returns the first cluster version with this rule.
     pub const fn since(self) -> ClusterVersion {
-        match self {
-            Self::EarlyCompaction | Self::PutAfterOpenDeletion => ClusterVersion::SECOND,
-            Self::AnnouncedVersions
-            | Self::LongRequests
-            | Self::PlainReplyLimit
-            | Self::TxnRangesAsInEtcd => ClusterVersion::THIRD,
-            Self::RehearsedTxns
-            | Self::QuorumOfTwo
-            | Self::TermBoundProposals
-            | Self::DatedEntries
-            | Self::QuickElections
-            | Self::Reports => ClusterVersion::FOURTH,
-            Self::KeptLeaseDeadlines | Self::PromptPingAnswers | Self::RevocableTokens => {
-                ClusterVersion::FIFTH
-            }
-            Self::CompressedStreams => ClusterVersion::SIXTH,
-            Self::CompressedTxns => ClusterVersion::SEVENTH,
+        ClusterVersion(match self {
+            Self::LongKeys | Self::PlainReplyLimit | Self::TxnRangesAsInEtcd => 3,
+            Self::RehearsedTxns => 4,
+            Self::RevocableTokens => 5,
+            Self::CompressedTxns => 7,
             Self::LongHistory
             | Self::AtomicLeaseEnd
             | Self::V2Prefix
             | Self::ExplicitGuests
             | Self::PrivateTokenKey
-            | Self::DataId => ClusterVersion::EIGHTH,
-        }
+            | Self::DataId => 8,
+        })
     }
 }
 

@@ -221,7 +221,7 @@ fn revoking_all_tokens_leaves_the_passwords_of_other_users_valid() {
             assert_eq!(auth.revision(), revision, "etcd counts one change");
         },
         |auth| {
-            auth.change_at(ClusterVersion::FIFTH, &AuthChange::Disable)
+            auth.change_at(ClusterVersion(5), &AuthChange::Disable)
                 .unwrap()
         },
         |auth| auth.replace_weak_key(&[2; Auth::KEY_BYTES], true),
@@ -249,7 +249,7 @@ fn revoking_all_tokens_leaves_the_passwords_of_other_users_valid() {
 fn before_cluster_version_5_disabling_auth_does_not_revoke_tokens() {
     let [mut earlier, mut held] = [example(), example()];
     earlier.change(&AuthChange::Disable).unwrap();
-    held.change_at(ClusterVersion::FOURTH, &AuthChange::Disable)
+    held.change_at(ClusterVersion(4), &AuthChange::Disable)
         .unwrap();
     assert_eq!(held, earlier);
 }
@@ -270,7 +270,7 @@ fn with_guest(role: &str) -> Auth {
         grant_role(GUEST, role),
         AuthChange::Enable { secret },
     ] {
-        auth.change_at(ClusterVersion::SEVENTH, &change).unwrap();
+        auth.change_at(ClusterVersion(7), &change).unwrap();
     }
     auth
 }
@@ -280,7 +280,7 @@ fn an_upgrade_keeps_only_the_guests_that_the_v2_api_has_added() {
     for (role, is_open) in [(GUEST, true), ("visitors", false)] {
         let mut auth = with_guest(role);
         assert_eq!(auth.allows_guests(), is_open);
-        auth.rise(ClusterVersion::SEVENTH, ClusterVersion::EIGHTH);
+        auth.rise(ClusterVersion(7), ClusterVersion(8));
         // From here on, the role has no meaning.
         let _ = auth.change(&AuthChange::AddRole { name: text(GUEST) });
         auth.change(&grant_role(GUEST, GUEST)).unwrap();
@@ -297,7 +297,7 @@ fn enabling_authentication_admits_no_guests() {
     let mut auth = with_guest(GUEST);
     let secret = vec![2; Auth::KEY_BYTES];
     for change in [AuthChange::Disable, AuthChange::Enable { secret }] {
-        auth.change_at(ClusterVersion::EIGHTH, &change).unwrap();
+        auth.change_at(ClusterVersion(8), &change).unwrap();
     }
     assert!(!auth.allows_guests());
 }
@@ -305,9 +305,9 @@ fn enabling_authentication_admits_no_guests() {
 #[test]
 fn the_rise_to_version_8_retires_the_key_that_earlier_backups_contain() {
     let mut auth = with_guest(GUEST);
-    auth.rise(ClusterVersion::SIXTH, ClusterVersion::SEVENTH);
+    auth.rise(ClusterVersion(6), ClusterVersion(7));
     assert!(!auth.has_weak_key());
-    auth.rise(ClusterVersion::SEVENTH, ClusterVersion::EIGHTH);
+    auth.rise(ClusterVersion(7), ClusterVersion(8));
     assert!(auth.has_weak_key());
 }
 

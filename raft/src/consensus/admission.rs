@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use varve_types::ApiError;
 
-use super::proposals::{least_version_for, weight};
+use super::proposals::weight;
 use super::replica::Replica;
 use crate::responder::{Proposal, Replies, Responder};
 use crate::tuning::{
@@ -169,11 +169,8 @@ impl Replica {
     /// Accepts a proposal. A client's proposal is subject to fair queueing; the member's own
     /// bypasses it, and is refused while the member is out of service.
     pub(super) fn propose(&mut self, client: Option<u64>, proposal: Proposal) {
-        let least = least_version_for(proposal.commands.len());
-        let is_too_large = least > self.raft.membership.cluster_version();
-        let too_large = is_too_large.then_some(ApiError::RequestTooLarge);
         let is_final = |error: &ApiError| client.is_none() || *error == ApiError::Stopped;
-        if let Some(error) = self.refusal().filter(is_final).or(too_large) {
+        if let Some(error) = self.refusal().filter(is_final) {
             return self.proposals.refuse(proposal.responder, error);
         }
         let raft = &self.raft;

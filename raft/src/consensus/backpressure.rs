@@ -9,6 +9,7 @@
 //!    forwarded proposals.
 //! 3. Forwarded proposals keep their order. One that is [bound to a term](super::proposals) enters the
 //!    log in that term, or never.
+//! 4. A member sends no proposal while its cluster has an [old version](crate::node::old_version).
 //!
 //! Forwarded proposals do not wait for the leader's disk. The followers are a quorum without it, so a
 //! slow disk at the leader delays only the leader's clients, until its backlog is at the limit.
@@ -17,7 +18,6 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::Message;
 use varve_engine::mutations::{Mutation, is_on};
-use varve_types::Rule;
 
 use super::raft_node::RaftNode;
 use super::replica::Replica;
@@ -130,6 +130,9 @@ impl Replica {
         if self.is_isolated || self.proposals.awaits_fate(self.raft.term()) {
             return false;
         }
+        if self.raft.has_old_version() {
+            return false;
+        }
         let mut sent = 0;
         while sent < MAX_OWN_BATCH_ENTRIES
             && let Some(data) = self.proposals.next_entry()
@@ -140,9 +143,7 @@ impl Replica {
             }
             if let Ok((header, _)) = entry::decode(&data) {
                 self.stopwatch.sent(header.number);
-                if self.raft.follows(Rule::TermBoundProposals) {
-                    self.proposals.bind(header, self.raft.term(), data);
-                }
+                self.proposals.bind(header, self.raft.term(), data);
             }
             sent += 1;
         }

@@ -31,6 +31,7 @@ impl Replica {
     pub(crate) fn awaits_applier(&self) -> bool {
         self.reads.pending() > 0
             || self.admission.count() > 0
+            || self.raft.has_old_version()
             || self.lessor.has_questions()
             || self.reconfiguration.has_queued()
             || self.comparison.is_waiting()

@@ -20,7 +20,6 @@ use std::cmp::Reverse;
 use raft::eraftpb::Message;
 use raft::{INVALID_ID, StateRole};
 use varve_engine::mutations::{Mutation, is_on};
-use varve_types::Rule;
 
 use super::elections;
 use super::raft_node::RaftNode;
@@ -82,10 +81,7 @@ impl QuickElection {
     /// (`is_fit`).
     pub(super) fn peer_down(&mut self, raft: &mut RaftNode, id: u64, is_fit: bool) {
         let was_followed = id == raft.leader() && !raft.is_leader();
-        if !was_followed
-            || !raft.follows(Rule::QuickElections)
-            || is_on(Mutation::DownLeaderAwaited)
-        {
+        if !was_followed || is_on(Mutation::DownLeaderAwaited) {
             return;
         }
         tracing::warn!("the process of leader {id:x} is down, so the election begins at once");

@@ -154,7 +154,7 @@ impl ReadIndex {
     }
 
     /// Prepends a unique context (request id) of this leader to another member's ReadIndex request,
-    /// because earlier releases reuse their contexts. raft-rs uses the first context, and replies
+    /// because a late copy of a request repeats its context. raft-rs uses the first context, and replies
     /// with both.
     pub(super) fn add_own_context(&mut self, request: &mut Message) {
         if !is_on(Mutation::ContextRepeated) {

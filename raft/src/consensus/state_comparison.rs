@@ -39,7 +39,7 @@ pub(crate) struct StateHash {
 
 impl StateHash {
     /// The placeholder that a member sends for its hash of leases, users and roles if it has applied past
-    /// the compared index, and so no longer has that hash. Used from cluster version 5 on.
+    /// the compared index, and so no longer has that hash.
     pub(crate) const NOT_COMPARED: u128 = u128::MAX;
 
     /// Returns whether this answer equals the leader's state, as far as it was compared.

@@ -10,10 +10,8 @@ use varve_engine::disk::Disk;
 use varve_engine::wal::{Case, Identity, WalError, is_segment_name};
 
 use crate::config::Config;
-use crate::data_dir::layout::is_file_of_log;
 use crate::data_dir::member_file::Owner;
 use crate::error::RaftError;
-use crate::paths::LEASE_FILE;
 
 /// Returns the directory of the log.
 pub(crate) fn wal_dir(config: &Config) -> PathBuf {
@@ -117,18 +115,6 @@ fn is_same(one: &Path, other: &Path) -> bool {
             .ok()
     };
     one == other || resolved(one) == resolved(other)
-}
-
-/// Removes the lease deadlines that release 0.3.0 saves at shutdown. After a downgrade to that
-/// release, they would expire leases that were renewed meanwhile.
-pub(crate) fn remove_lease_file(config: &Config) -> Result<(), RaftError> {
-    let directory = wal_dir(config);
-    let path = directory.join(LEASE_FILE);
-    if config.disk.exists(&path)? && is_file_of_log(&path) {
-        config.disk.remove(&path)?;
-        config.disk.sync_dir(&directory)?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

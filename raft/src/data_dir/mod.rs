@@ -19,6 +19,7 @@
 //! [`Store::open`] upgrades the store of an earlier release. The log gets a format that earlier
 //! releases refuse, because it is the one file whose version all of them check before they write.
 
+pub(crate) mod earlier_peers;
 pub(crate) mod force_new_cluster;
 pub(crate) mod heal;
 pub mod layout;
@@ -40,7 +41,7 @@ use varve_engine::wal::{Group, Identity, Wal, WalConfig};
 use varve_types::counted;
 
 use crate::config::Config;
-pub(crate) use crate::data_dir::log_dir::{remove_lease_file, wal_dir};
+pub(crate) use crate::data_dir::log_dir::wal_dir;
 use crate::data_dir::member_file::Owner;
 pub use crate::data_dir::owner::REMOVED_HINT;
 pub(crate) use crate::data_dir::owner::{claim, mark_removed};

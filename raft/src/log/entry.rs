@@ -10,7 +10,7 @@
 //! Integers are little-endian. `number` belongs to the first proposal, and the others count up from
 //! it. The proposer uses it to find the clients that wait for an answer.
 //!
-//! A member proposes in format 1. From cluster version 4 on, the leader adds its time when it appends
+//! A member proposes in format 1. The leader adds its time when it appends
 //! the entry, in seconds since 1970. So all members and each replay agree on the time of a write.
 
 use bytes::Bytes;

@@ -1,9 +1,12 @@
 //! The bytes of a [`Membership`], in the store and in log markers.
 
 use varve_types::fields::Field;
-use varve_types::{Alarm, ClusterVersion, DecodeError, Quota, Reader, Rule, put_count};
+use varve_types::{Alarm, ClusterVersion, DecodeError, Quota, Reader, put_count};
 
 use crate::membership::{Member, Membership};
+
+/// The cluster version that is encoded only by the presence of the quota's rule.
+pub(super) const WITH_QUOTA_RULE: ClusterVersion = ClusterVersion(2);
 
 const NO_QUOTA: Quota = Quota {
     member_id: 0,
@@ -34,7 +37,7 @@ impl Membership {
             member.client_urls.encode_field(out);
         }
         self.removed.encode_field(out);
-        let has_rule = self.version.has(Rule::EarlyCompaction);
+        let has_rule = self.version >= WITH_QUOTA_RULE;
         let quota = self.quota.or(has_rule.then_some(NO_QUOTA));
         if !self.alarms.is_empty() || quota.is_some() {
             put_count(out, self.alarms.len());
@@ -46,11 +49,7 @@ impl Membership {
             quota.encode(out);
             out.push(u8::from(self.is_full));
             out.extend(has_rule.then_some(u8::from(self.gives_way)));
-            out.extend(
-                self.version
-                    .has(Rule::AnnouncedVersions)
-                    .then_some(self.version.0),
-            );
+            out.extend((self.version > WITH_QUOTA_RULE).then_some(self.version.0));
         }
     }
 
@@ -84,11 +83,11 @@ impl Membership {
         }
         if reader.remaining() > 0 {
             membership.gives_way = reader.u8("rule of the quota")? != 0;
-            membership.version = ClusterVersion::SECOND;
+            membership.version = WITH_QUOTA_RULE;
         }
         if reader.remaining() > 0 {
             membership.version = ClusterVersion(reader.u8("cluster version")?);
-            if !(ClusterVersion::SECOND..=ClusterVersion::NEWEST).contains(&membership.version) {
+            if !(WITH_QUOTA_RULE..=ClusterVersion::NEWEST).contains(&membership.version) {
                 return Err(reader.error("cluster version"));
             }
         }

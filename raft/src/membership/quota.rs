@@ -10,8 +10,9 @@
 //! of writes nor a change of the leader can outrun the compaction.
 
 use varve_engine::mvcc::View;
-use varve_types::{AlarmAction, AlarmKind, AlarmRequest, ClusterVersion, Quota};
+use varve_types::{AlarmAction, AlarmKind, AlarmRequest, Quota};
 
+use super::encoding::WITH_QUOTA_RULE;
 use crate::membership::Membership;
 
 impl Membership {
@@ -26,7 +27,7 @@ impl Membership {
         self.gives_way = quota.bytes > Quota::GIVES_WAY;
         if self.gives_way {
             // A leader at cluster version 2 proposes this quota flag instead of the version itself.
-            self.version = self.version.max(ClusterVersion::SECOND);
+            self.version = self.version.max(WITH_QUOTA_RULE);
         }
     }
 

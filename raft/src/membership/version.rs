@@ -2,10 +2,6 @@
 //!
 //! A member proposes a higher version once all members support it. An operator's pin on the version
 //! is checked when that command is applied, so the version never rises past an acknowledged pin.
-//!
-//! Releases of versions 1 and 2 skip the command, and their snapshots may lack its effect. So members
-//! can differ between these two versions for a moment. That is harmless: version 2 only decides what
-//! a member proposes and whom it talks to. From version 3 on, all members know the command.
 
 use varve_types::{ApiError, ClusterVersion};
 

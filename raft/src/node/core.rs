@@ -22,6 +22,7 @@ use crate::error::RaftError;
 use crate::log::Fetch;
 use crate::node::clock::WallClock;
 use crate::node::maintenance::MaintenanceJob;
+use crate::node::old_version::VersionRaise;
 use crate::node::polling::{Polling, WriteRate};
 use crate::node::shared::Shared;
 use crate::node::watchers::WatchProbe;
@@ -67,6 +68,7 @@ pub(crate) struct Core {
     /// Whether the last iteration found that the disk is full and older log segments must be
     /// deleted.
     needs_log_room: bool,
+    version_raise: VersionRaise,
 }
 
 impl Core {
@@ -94,6 +96,7 @@ impl Core {
             next_tick: None,
             deferred_ticks: 0,
             needs_log_room: false,
+            version_raise: VersionRaise::default(),
             polling: Polling::default(),
             write_rate: WriteRate::default(),
             offers: HashMap::new(),
@@ -203,6 +206,8 @@ impl Core {
     pub(crate) fn poll(&mut self) -> Result<(), RaftError> {
         self.replica.raft.time = (self.clock)();
         self.replica.deferral.is_watched = (self.outlets.is_watched)();
+        self.version_raise
+            .advance(&mut self.replica, &self.shared)?;
         self.replica.poll(&mut self.output)?;
         self.shared.set_status(&self.replica.status(), self.tick);
         let deferred = self.replica.deferred_index();

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use varve_engine::backend::{Backend, Damage, ScrubStats};
 use varve_engine::mvcc::View;
 use varve_engine::wal::WalStats;
-use varve_types::{ApiError, Rule, TxnRequest};
+use varve_types::{ApiError, TxnRequest};
 
 use crate::auth::Auth;
 use crate::consensus::io::{ApplyJob, TurnInput};
@@ -52,12 +52,11 @@ impl NodeHandle {
         self.submit(Some(client), proposal);
     }
 
-    /// Returns the result of [`View::compress`], if the cluster can take such a command. A member
+    /// Returns the result of [`View::compress`], if the cluster can risk such a command. A member
     /// whose copy of a former value is damaged loses the new value too, and must heal. So the quorum
     /// must be able to spare a voter.
     pub fn compress(&self, txn: &TxnRequest<'_>, plain_bytes: usize) -> Option<Vec<u8>> {
-        let version = || self.shared.membership.load().cluster_version();
-        if !self.do_others_serve() || !version().has(Rule::CompressedTxns) {
+        if !self.do_others_serve() {
             return None;
         }
         self.applied_view().compress(txn, plain_bytes)

@@ -26,6 +26,7 @@ pub(crate) mod metrics;
 mod notices;
 mod observers;
 pub(crate) mod offline;
+pub(crate) mod old_version;
 mod open_batch;
 pub(crate) mod parts;
 mod polling;

@@ -68,7 +68,6 @@ impl Parts {
         } = surroundings;
         let release_room = RELEASE_ROOM_BYTES.min(wal.segment_bytes / RELEASE_ROOM_DIVISOR);
         let mut started = data_dir::open(config, wal)?;
-        data_dir::remove_lease_file(config)?;
         started.wal.keep_room_for_release(release_room);
         let loading = recover_loading(config, &started)?;
         let settings = settings(started.identity.member_id);

@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use varve_engine::backend::{Applied, Backend, Upkeep, VacuumExtent};
 use varve_engine::mvcc::{BatchOptions, LiveEvents, Published, Store, View};
 use varve_engine::wal::WalReader;
-use varve_types::{AlarmKind, Rule};
+use varve_types::AlarmKind;
 
 use crate::auth::Auth;
 use crate::consensus::io::{AppliedLeases, ApplyJob, ToApply, TurnInput};
@@ -392,15 +392,10 @@ impl StateMachine {
         let revision = mark.state.revision;
         if applied > mark.index && revision <= state.revision {
             let hash = view.hash_at(revision).ok()?;
-            let unversioned = if self.membership.cluster_version().has(Rule::RevocableTokens) {
-                StateHash::NOT_COMPARED
-            } else {
-                mark.state.unversioned
-            };
             state = StateHash {
                 revision,
                 hash,
-                unversioned,
+                unversioned: StateHash::NOT_COMPARED,
             };
         }
         Some(TurnInput::Compared {

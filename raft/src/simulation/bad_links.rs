@@ -9,7 +9,7 @@
 //! A reset is often followed by a change of the leader, after which the member resends its lost
 //! writes. `callers` checks that it resends no abandoned ones.
 
-use varve_types::{Command, DeleteRangeRequest, Rule};
+use varve_types::{Command, DeleteRangeRequest};
 
 use super::event::{Event, Repair};
 use super::inbox::Inbox;
@@ -73,13 +73,13 @@ impl World {
         self.bad_links.calm_at = now + long + SECOND;
     }
 
-    /// Returns whether all members run at cluster version 4 or later, and serve under one leader.
+    /// Returns whether all members serve under one leader.
     fn is_settled(&self) -> bool {
         let leader = self.leader();
         let serves = |id: &u64| {
             self.node(*id).is_some_and(|node| {
                 let raft = &node.replica().raft;
-                raft.follows(Rule::TermBoundProposals)
+                !raft.has_old_version()
                     && Some(raft.leader()) == leader
                     && !node.handle.refuses_requests()
             })

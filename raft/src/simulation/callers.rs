@@ -45,11 +45,9 @@ impl Callers {
         }
     }
 
-    /// Checks that a message of member `id` resends no abandoned or overtaken put. Skips the check
-    /// below cluster version 4, because the member may then be forwarding another member's
-    /// proposal.
+    /// Checks that a message of member `id` resends no abandoned or overtaken put.
     pub(super) fn check_sent(&mut self, id: u64, message: &Message) -> Result<(), String> {
-        if message.get_msg_type() != MessageType::MsgPropose || message.log_term == 0 {
+        if message.get_msg_type() != MessageType::MsgPropose {
             return Ok(());
         }
         let entries = message.entries.iter();

@@ -8,8 +8,6 @@
 //! | the link between the leader and a follower is cut | that follower's clients go on (`progress`) |
 //! | a member reaches nobody | it refuses requests within two election timeouts |
 
-use varve_types::Rule;
-
 use super::event::{Event, Repair};
 use super::schedule::{Micros, SECOND};
 use super::world::World;
@@ -33,7 +31,7 @@ impl World {
     pub(super) fn fail_one(&mut self, id: u64) {
         let is_upgraded = self
             .nodes()
-            .all(|node| node.replica().raft.follows(Rule::QuickElections));
+            .all(|node| !node.replica().raft.has_old_version());
         let is_ready = is_upgraded && self.is_calm(SETTLE_US);
         let Some(leader) = self.leader().filter(|_| is_ready) else {
             return;

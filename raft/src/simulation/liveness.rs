@@ -122,7 +122,6 @@ impl World {
                 self.demand(&trial, is_served, &format!("{id:x} completes no write"));
             }
             let is_overdue = granted_at.is_some_and(|at| at + MAX_LEASE_US < now);
-            // Before cluster version 4, a grant that has timed out may still bring the lease back.
             has_expired |= granted_at.is_some() && !self.has_dead_lease(&trial);
             let is_ended = has_expired || !is_overdue;
             self.demand(&trial, is_ended, "a lease outlives its holder");

@@ -242,7 +242,6 @@ impl SimNode {
         &self.parts.core.replica
     }
 
-    #[cfg(test)]
     pub(super) fn replica_mut(&mut self) -> &mut Replica {
         &mut self.parts.core.replica
     }

@@ -10,6 +10,7 @@ use varve_types::{ApiError, AuthChange, ClusterVersion, Command, Quota, opcode};
 
 use super::event::Event;
 use super::host::{Condition, Host};
+use super::node::SimNode;
 use super::plan::Profile;
 use super::requests;
 use super::schedule::SECOND;
@@ -26,8 +27,8 @@ const MAX_MEMBERS: usize = 6;
 
 /// The simulation changes users and roles in one of this many runs, selected by the seed.
 const AUTH_SEEDS: u64 = 7;
-/// The seed modulo this number selects how a simulation upgrades the cluster version. One remainder never
-/// upgrades, two pin and raise it at random, and the rest upgrade at once. Some fault profiles override this.
+/// One seed in this many simulates an upgrade, in which an operator holds and releases the cluster version at
+/// random. The other seeds raise it at once.
 const VERSION_SEEDS: u64 = 9;
 /// The modulus that maps a simulation's seed to its storage quotas. With remainder 0 a full store refuses
 /// writes, with 1 most members compact history early to make room, and otherwise there is no quota.
@@ -155,8 +156,34 @@ impl World {
         }
     }
 
-    /// Makes a member propose the newest cluster version, while the operator pins and unpins the
-    /// version.
+    /// In an upgrade with faults, makes the first leader set a hold below the oldest version, as release
+    /// 0.5.0 could.
+    pub(super) fn hold_old_version(&mut self, id: u64) {
+        const HELD: &str = "cluster version held below the oldest";
+        let may_be_late = matches!(self.plan.profile, Profile::Network | Profile::Everything);
+        if !may_be_late || !self.is_upgrade() || self.counts.contains_key(HELD) {
+            return;
+        }
+        let is_first_leader = |node: &SimNode| {
+            let raft = &node.replica().raft;
+            raft.has_old_version() && raft.is_leader()
+        };
+        if self.node(id).is_some_and(is_first_leader) {
+            let name = ClusterVersion(3).hold_role();
+            let hold = Command::Auth(AuthChange::AddRole { name });
+            let commands = Proposal::of(&hold, Responder::new(drop)).commands;
+            self.with_node(id, |node| {
+                node.replica_mut().raft.propose_unawaited(&commands, 1)
+            });
+            self.count(HELD);
+        }
+    }
+
+    fn is_upgrade(&self) -> bool {
+        self.seed.is_multiple_of(VERSION_SEEDS)
+    }
+
+    /// Makes a member propose the newest cluster version, or change a hold.
     pub(super) fn raise_version(&mut self, id: u64) {
         let host = self.hosts.get(&id);
         let Some(node) = host.and_then(|host| host.node.as_ref()) else {
@@ -165,22 +192,13 @@ impl World {
         if node.members().cluster_version() == ClusterVersion::NEWEST {
             return;
         }
-        let choice = match self.seed % VERSION_SEEDS {
-            _ if self.plan.profile == Profile::Failovers => 7,
-            // Half of the `Pauses` runs keep the old cluster version. From cluster version 4 on, a
-            // deposed leader's reads wait for its announced durable index, which would hide a bug
-            // that causes stale reads.
-            _ if self.plan.profile == Profile::Pauses && self.seed.is_multiple_of(2) => return,
-            0 => return,
-            2 | 5 => self.rng.below(u64::from(ClusterVersion::NEWEST.0) + 2),
-            _ => u64::from(ClusterVersion::NEWEST.0) + 1,
-        };
-        let name = ClusterVersion::SECOND.hold_role();
+        let choice = self.is_upgrade().then(|| self.rng.below(4));
+        let name = ClusterVersion::OLDEST.hold_role();
         let change = match choice {
-            0 | 1 => AuthChange::AddRole { name },
-            2 => AuthChange::DeleteRole { name },
-            choice => {
-                let version = [ClusterVersion::NEWEST.0.min(choice as u8 - 1)];
+            Some(0 | 1) => AuthChange::AddRole { name },
+            Some(2) => AuthChange::DeleteRole { name },
+            _ => {
+                let version = [ClusterVersion::NEWEST.0];
                 let ignored = Responder::new(|_| {});
                 let raise = Proposal::of_encoded(opcode::CLUSTER_VERSION, &version, ignored);
                 return node.handle.propose(raise);

@@ -144,6 +144,9 @@ impl RunPlan {
         let members = match profile {
             Profile::Single => 1,
             Profile::Membership => pick(&[1, 3, 3, 5]),
+            // With three voters, a deposed leader's reads wait for the index that it has announced. That
+            // would hide a bug that causes stale reads.
+            Profile::Pauses => pick(&[3, 5, 5]),
             _ => pick(&[3, 3, 3, 5]),
         };
         let plan = Self {

@@ -73,6 +73,7 @@ impl World {
 
     /// Runs a member's core and sends its messages.
     pub(super) fn turn(&mut self, id: u64) {
+        self.hold_old_version(id);
         let Some(node) = self.hosts.get_mut(&id).and_then(|host| host.node.as_mut()) else {
             return;
         };

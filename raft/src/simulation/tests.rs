@@ -75,6 +75,7 @@ fn the_invariants_hold_under_network_faults() {
             ("partition", 5),
             ("message lost", 100),
             ("nonsense received", 5),
+            ("cluster version held below the oldest", 1),
             ("put done", 300),
         ],
     );

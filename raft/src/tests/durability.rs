@@ -28,9 +28,11 @@ pub(super) fn member_of_three() -> (Member, u64, [u64; 2]) {
     (Member::new(&initial, own, 1000, 1, None), own.id, others)
 }
 
-fn types(output: &TurnOutput) -> Vec<MessageType> {
+/// Returns the types of the messages of raft-rs in `output`, without reports and announcements.
+pub(super) fn types(output: &TurnOutput) -> Vec<MessageType> {
     let messages = output.messages.iter().flat_map(|(_, messages)| messages);
     messages
+        .filter(|bytes| bytes[0] == wire::VERSION)
         .map(|bytes| wire::decode(bytes).unwrap().get_msg_type())
         .collect()
 }
@@ -361,8 +363,6 @@ fn a_leader_whose_disk_hangs_steps_down_until_the_disk_works() {
         !status.is_disk_stuck && status.disk_stalls == 1,
         "{status:?}"
     );
-    member.step(proposal(&sender));
-    assert_eq!(refused.try_iter().count(), 0, "it takes requests again");
     member.complete_write();
     let mut output = TurnOutput::default();
     for _ in 0..60 {
@@ -373,6 +373,12 @@ fn a_leader_whose_disk_hangs_steps_down_until_the_disk_works() {
         }
     }
     assert_eq!(types(&output), [MessageType::MsgRequestPreVote; 2]);
+    let heartbeat = message(MessageType::MsgHeartbeat, others[0], own, 3);
+    deliver(&mut member, &heartbeat);
+    member.step(TurnInput::Tick);
+    member.poll();
+    member.step(proposal(&sender));
+    assert_eq!(refused.try_iter().count(), 0, "it takes requests again");
 }
 
 /// A follower may not yet have applied the membership change that added its leader.
@@ -389,7 +395,7 @@ fn a_member_follows_a_leader_that_is_not_in_its_membership_yet() {
 }
 
 #[test]
-fn a_pending_proposal_fails_with_a_leader_failure_error_even_if_the_same_leader_is_reelected() {
+fn a_lost_proposal_is_sent_again_even_if_the_same_leader_is_reelected() {
     let (mut member, own, others) = member_of_three();
     let heartbeat = |term| message(MessageType::MsgHeartbeat, others[0], own, term);
     deliver(&mut member, &heartbeat(2));
@@ -401,10 +407,8 @@ fn a_pending_proposal_fails_with_a_leader_failure_error_even_if_the_same_leader_
     committed.commit = 2;
     deliver(&mut member, &committed);
     member.settle();
-    for _ in 0..6 {
-        member.step(TurnInput::Tick);
-    }
-    assert_eq!(refused.try_recv(), Ok(ApiError::TimeoutLeaderFailure));
+    assert_eq!(member.replica.status().repeated_proposals, 1);
+    assert!(refused.try_recv().is_err());
 }
 
 #[test]

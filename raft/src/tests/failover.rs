@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use raft::eraftpb::{Entry, Message, MessageType};
-use varve_types::{ClusterVersion, Command, LeaseGrantRequest, LeaseRevokeRequest, opcode};
+use varve_types::{Command, LeaseGrantRequest, LeaseRevokeRequest, opcode};
 
 use super::durability::{deliver, member_of_three, message};
 use super::member::Member;
@@ -19,23 +19,18 @@ use crate::wire;
 const RENEWED: u8 = 18;
 const NOTED: u8 = 19;
 
-fn upgrade() -> Proposal {
-    let version = [ClusterVersion::FOURTH.0];
-    Proposal::of_encoded(opcode::CLUSTER_VERSION, &version, Responder::new(drop))
-}
-
-fn upgraded_leader() -> Leader {
+/// Returns a leader whose third entry is committed.
+fn settled_leader() -> Leader {
     let mut leader = Leader::new();
-    leader.member.step(TurnInput::Propose(None, upgrade()));
-    leader.member.settle();
-    leader.commit();
+    leader.log(&put());
     leader.member.settle();
     leader
 }
 
-fn upgraded_follower() -> Follower {
+/// Returns a follower whose third entry is committed.
+fn settled_follower() -> Follower {
     let mut follower = Follower::new();
-    let commands = upgrade().commands;
+    let commands = Proposal::of(&put(), Responder::new(drop)).commands;
     let data = entry::encode(7, 0, std::iter::once((&commands[..], 1)), commands.len());
     follower.append(data, 3);
     follower.member.settle();
@@ -114,7 +109,7 @@ impl Leader {
 
 #[test]
 fn a_follower_commits_entries_once_it_and_its_leader_have_synced_them() {
-    let mut follower = upgraded_follower();
+    let mut follower = settled_follower();
     follower.append(Default::default(), 3);
     assert_eq!(follower.announce(follower.leader, 2, 4), 3, "it syncs");
     follower.member.settle();
@@ -128,7 +123,7 @@ fn a_follower_commits_entries_once_it_and_its_leader_have_synced_them() {
 
 #[test]
 fn a_leader_that_steps_down_does_not_commit_an_entry_that_only_it_has_synced() {
-    let mut leader = upgraded_leader();
+    let mut leader = settled_leader();
     assert_eq!(leader.sync_put(), 2);
     while leader.member.replica.status().is_leader {
         leader.member.step(TurnInput::Tick);
@@ -141,7 +136,7 @@ fn a_leader_that_steps_down_does_not_commit_an_entry_that_only_it_has_synced() {
 #[test]
 fn a_read_index_without_a_heartbeat_round_covers_early_commits_and_needs_a_follower_in_the_same_term()
  {
-    let mut leader = upgraded_leader();
+    let mut leader = settled_leader();
     leader.sync_put();
     assert_eq!(leader.read_indexes(2), [leader.last_index()]);
     assert_eq!(leader.read_indexes(0), []);
@@ -150,7 +145,7 @@ fn a_read_index_without_a_heartbeat_round_covers_early_commits_and_needs_a_follo
 
 #[test]
 fn a_read_index_reply_does_not_raise_the_followers_commit_index() {
-    let mut follower = upgraded_follower();
+    let mut follower = settled_follower();
     follower.append(Default::default(), 3);
     let (responder, read) = answer();
     follower.member.step(TurnInput::Read(responder));
@@ -176,12 +171,8 @@ fn a_read_index_reply_does_not_raise_the_followers_commit_index() {
 }
 
 #[test]
-fn early_commit_and_heartbeat_free_reads_are_off_below_cluster_version_4_and_in_membership_changes()
-{
-    let mut held = Leader::new();
-    assert_eq!((held.sync_put(), held.read_indexes(2)), (0, vec![]));
-
-    let mut leader = upgraded_leader();
+fn early_commit_and_heartbeat_free_reads_are_off_in_membership_changes() {
+    let mut leader = settled_leader();
     leader.wait(5);
     let change = Change::Update {
         id: leader.own,
@@ -196,7 +187,7 @@ fn early_commit_and_heartbeat_free_reads_are_off_below_cluster_version_4_and_in_
 
 #[test]
 fn a_keep_alive_waits_for_a_possibly_committed_lease_revocation_but_not_for_a_put() {
-    let mut leader = upgraded_leader();
+    let mut leader = settled_leader();
     leader.log(&Command::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 }));
     leader.member.settle();
     let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: 1 });
@@ -232,7 +223,7 @@ fn a_keep_alive_waits_for_a_possibly_committed_lease_revocation_but_not_for_a_pu
 
 #[test]
 fn a_leader_drops_a_forwarded_proposal_that_was_sent_in_another_term() {
-    let mut leader = upgraded_leader();
+    let mut leader = settled_leader();
     let before = leader.last_index();
     for term in [1, 2, 3] {
         let mut proposal = message(MessageType::MsgPropose, leader.followers[0], leader.own, 0);
@@ -246,7 +237,7 @@ fn a_leader_drops_a_forwarded_proposal_that_was_sent_in_another_term() {
 #[test]
 fn a_candidate_yields_to_a_rival_with_a_longer_log_and_otherwise_repeats_its_pre_vote() {
     use MessageType::{MsgRequestPreVote, MsgRequestPreVoteResponse};
-    let mut follower = upgraded_follower();
+    let mut follower = settled_follower();
     follower.member.step(TurnInput::Down(follower.other));
     assert_eq!(sent(&follower.member.poll(), MsgRequestPreVote), []);
     follower.member.step(TurnInput::Down(follower.leader));
@@ -265,7 +256,7 @@ fn a_candidate_yields_to_a_rival_with_a_longer_log_and_otherwise_repeats_its_pre
 #[test]
 fn a_candidate_answers_a_rivals_pre_vote_request_by_repeating_its_own_vote_request() {
     use MessageType::{MsgRequestPreVoteResponse, MsgRequestVote};
-    let mut follower = upgraded_follower();
+    let mut follower = settled_follower();
     follower.member.step(TurnInput::Down(follower.leader));
     follower.member.poll();
     let granted = message(MsgRequestPreVoteResponse, follower.other, follower.own, 3);
@@ -284,7 +275,7 @@ fn a_candidate_answers_a_rivals_pre_vote_request_by_repeating_its_own_vote_reque
 fn a_member_campaigns_at_once_after_refusing_its_vote_to_a_candidate_with_a_shorter_log() {
     use MessageType::{MsgRequestPreVote, MsgRequestVote};
     for (index, terms_asked) in [(2, &[4, 4][..]), (3, &[])] {
-        let mut follower = upgraded_follower();
+        let mut follower = settled_follower();
         follower.member.step(TurnInput::Down(follower.leader));
         follower.member.poll();
         let request = Message {
@@ -303,7 +294,7 @@ fn a_member_campaigns_at_once_after_refusing_its_vote_to_a_candidate_with_a_shor
 /// Returns after how many ticks a leader steps down if its followers acknowledge nothing. They
 /// report `condition`. With `None`, their reports are queued behind long messages.
 fn ticks_until_step_down(condition: Option<u8>) -> Option<usize> {
-    let mut leader = upgraded_leader();
+    let mut leader = settled_leader();
     leader.propose(&put());
     leader.member.complete_write();
     (0..400).position(|_| {
@@ -346,7 +337,7 @@ impl Leader {
 
 #[test]
 fn brief_silences_neither_change_the_leader_nor_prolong_a_lease() {
-    let mut leader = upgraded_leader();
+    let mut leader = settled_leader();
     leader.log(&Command::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 10 }));
     // Each round takes a second.
     for second in 0..=10 {
@@ -362,7 +353,7 @@ fn brief_silences_neither_change_the_leader_nor_prolong_a_lease() {
 
 #[test]
 fn a_leader_with_a_stuck_disk_stays_in_service_until_the_other_disks_work() {
-    let mut leader = upgraded_leader();
+    let mut leader = settled_leader();
     leader.propose(&put());
     leader.hear(Some(WORKS), 42);
     leader.hear(Some(STALLED), 1000);
@@ -376,7 +367,7 @@ fn a_leader_with_a_stuck_disk_stays_in_service_until_the_other_disks_work() {
 
 #[test]
 fn a_silent_voter_keeps_a_leader_with_a_stuck_disk_only_for_the_request_timeout() {
-    let mut leader = upgraded_leader();
+    let mut leader = settled_leader();
     leader.hear(Some(WORKS), 1);
     leader.followers[1] = leader.followers[0];
     leader.propose(&put());

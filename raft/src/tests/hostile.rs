@@ -432,8 +432,8 @@ fn a_leader_keeps_replicating_after_append_responses_with_impossible_indexes() {
     }
     scene.propose();
     let is_proposal = |bytes: &Bytes| {
-        let message = wire::decode(bytes).unwrap();
-        message.entries.iter().any(|entry| !entry.data.is_empty())
+        let has_data = |it: Message| it.entries.iter().any(|entry| !entry.data.is_empty());
+        wire::decode(bytes).is_ok_and(has_data)
     };
     let mut is_sent = false;
     for _ in 0..10 {

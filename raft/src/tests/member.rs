@@ -7,7 +7,9 @@ use std::sync::Arc;
 use varve_engine::disk::{Disk, SimDisk};
 use varve_engine::mvcc::View;
 use varve_engine::wal::{Wal, WalConfig};
+use varve_types::ClusterVersion;
 
+use crate::auth::Auth;
 use crate::config::{Config, Joining};
 use crate::consensus::io::{ApplyJob, LogWrite, TurnInput, TurnOutput};
 use crate::consensus::leases::LeaseTable;
@@ -78,10 +80,14 @@ impl Member {
             prepare_in_background: false,
             ..WalConfig::default()
         };
-        let started = match data_dir::open(&config, wal_config) {
+        let mut started = match data_dir::open(&config, wal_config) {
             Err(removed @ RaftError::Removed { .. }) => return Err(removed),
             started => started.unwrap(),
         };
+        // The member has no core that could raise the version of its founding entry.
+        let members = Arc::make_mut(&mut started.membership);
+        let newest = [ClusterVersion::NEWEST.0];
+        members.raise_version(&newest, &Auth::default()).unwrap();
         let id = started.identity.member_id;
         let settings = Settings {
             member_id: id,

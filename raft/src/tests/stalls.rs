@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, channel};
 use raft::eraftpb::{Entry, Message, MessageType};
 use varve_types::{ApiError, Command, LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
 
-use super::durability::{append, deliver, leader, member_of_three, message};
+use super::durability::{append, deliver, leader, member_of_three, message, types};
 use super::member::Member;
 use crate::consensus::io::{TurnInput, TurnOutput};
 use crate::consensus::leases::{LeaseRequest, LeaseTime};
@@ -393,7 +393,7 @@ fn a_follower_whose_store_is_full_still_votes_but_campaigns_later_than_other_mem
     follower.member.step(TurnInput::StoreFull);
     for _ in 0..60 {
         follower.member.step(TurnInput::Tick);
-        assert_eq!(follower.member.poll().messages, []);
+        assert_eq!(types(&follower.member.poll()), []);
     }
     assert_eq!(follower.member.replica.status().leader, 0);
     let take_over = message(MessageType::MsgTimeoutNow, follower.leader, follower.own, 2);

@@ -6,6 +6,7 @@
 //!
 //! | command | effect |
 //! |---|---|
+//! | `form` | lets the members elect a leader and reach the newest cluster version, without showing how |
 //! | `tick N` | lets N ticks pass at all members |
 //! | `put MEMBER KEY` | a client sends a put to a member |
 //! | `add MEMBER at MEMBER` | a client asks for a new voter, which then starts |
@@ -124,6 +125,19 @@ impl Scenario {
 
     fn run(&mut self, command: &str) {
         match command.split(' ').collect::<Vec<_>>()[..] {
+            ["form"] => {
+                let shown = self.text.len();
+                self.run("tick 11");
+                self.run("upgrade at n2");
+                self.text.truncate(shown);
+                let status = self.actor("n2").node.replica().status();
+                assert!(status.is_leader);
+                let term = status.term;
+                let applied = status.applied_index;
+                self.show(format!(
+                    "n2 leads term {term}, and has applied entry {applied}"
+                ));
+            }
             ["tick", count] => {
                 for tick in 1..=count.parse().unwrap() {
                     self.title = Some(format!(" tick {tick}\n"));

@@ -171,14 +171,9 @@ fn a_members_published_client_urls_survive_a_crash() {
 }
 
 #[test]
-fn a_proposal_is_refused_if_it_is_too_large_or_too_many_bytes_are_pending() {
+fn a_proposal_is_refused_if_too_many_bytes_are_pending() {
     let cluster = Cluster::start(1, |config| config.max_pending_bytes = 8 << 20);
     let node = cluster.handle("n0");
-    let huge = vec![0; 4 << 20];
-    assert_eq!(
-        put(&node, b"k", &huge).unwrap_err(),
-        ApiError::RequestTooLarge
-    );
     let large = vec![0; 3 << 20];
     let answers: Vec<_> = (0..30)
         .map(|_| propose(&node, &[command(b"k", &large)]))

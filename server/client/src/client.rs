@@ -224,8 +224,7 @@ impl Client {
 
     /// Writes a key, and returns once a quorum has synced the write. The header has its revision.
     ///
-    /// A key has 1 byte to [16 KiB](varve_types::MAX_LONG_KEY_BYTES), or up to
-    /// [1,920 bytes](varve_types::MAX_KEY_BYTES) before cluster version 3. The request must fit into
+    /// A key has 1 byte to [16 KiB](varve_types::MAX_LONG_KEY_BYTES). The request must fit into
     /// the node's `--max-request-bytes`, which is 1.5 MiB by default.
     ///
     /// ```no_run

@@ -137,6 +137,10 @@ async fn agree(
     allowed: ClusterVersion,
 ) -> Result<bool, Obstacle> {
     let Some(answers) = ask_members(service).await else {
+        if leads {
+            // Logins wait for the key, which needs no answer of another member.
+            replace_weak_key(service).await?;
+        }
         return Ok(false);
     };
     let mut obstacle = raise_version(service, &answers, allowed).await;
@@ -181,11 +185,10 @@ async fn raise_version(
     })
 }
 
-/// Replaces the key that signs auth tokens with a random key, if the current one is weak and all
-/// members support the change.
+/// Replaces the key that signs auth tokens with a random key, if the current one is weak.
 async fn replace_weak_key(service: &Service) -> Result<(), Obstacle> {
     let node = &service.node;
-    if !node.auth().has_weak_key() || !node.members().cluster_version().has(Rule::RevocableTokens) {
+    if !node.auth().has_weak_key() {
         return Ok(());
     }
     let key = random_bytes(Auth::KEY_BYTES)?;
@@ -217,7 +220,7 @@ async fn set_quota(service: &Arc<Service>, answers: &Answers) -> Option<Obstacle
         .iter()
         .map(|(_, answer)| answer.as_ref()?.wishes.as_ref());
     let (bytes, is_early) = common_quota(own, others, &members);
-    let gives_way = is_early && bytes > 0 && members.cluster_version().has(Rule::EarlyCompaction);
+    let gives_way = is_early && bytes > 0;
     let mut quota = Quota {
         member_id: service.identity.member_id,
         bytes: bytes.min(Quota::GIVES_WAY - 1),

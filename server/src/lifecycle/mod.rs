@@ -19,6 +19,7 @@ mod assembly;
 mod auto_compaction;
 pub mod data_dir;
 mod disk_room;
+mod earlier_members;
 mod error;
 mod first_start;
 mod force_new_cluster;

@@ -61,6 +61,11 @@ impl Credentials {
     }
 }
 
+/// Returns the dialer for other members, without opening a port.
+pub(super) fn dialer(config: &Config) -> Result<Dialer, NodeError> {
+    Ok(Credentials::load(config)?.dialer)
+}
+
 impl Ports {
     /// Listens on all URLs of the configuration. Must be called on a thread of the runtime.
     pub(crate) fn open(config: &Config) -> Result<Self, NodeError> {

@@ -13,7 +13,7 @@ use super::node::{Finding, RunningNode};
 use super::ports::Ports;
 use super::settings::raft_config;
 use super::storage::Storage;
-use super::{founder, heal, join, peer_hosts, takeover};
+use super::{earlier_members, founder, heal, join, peer_hosts, takeover};
 use crate::config::Config;
 use crate::login::Login;
 use crate::members::FormerCluster;
@@ -102,6 +102,7 @@ impl<'c> Start<'c> {
         storage: impl FnOnce(&Config) -> Storage,
     ) -> Result<Self, NodeError> {
         let taken_ports = takeover::run(config).await?;
+        earlier_members::check(config).await?;
         let data_dir = DataDir::wait_for(&config.data_dir, config.wal_dir.as_deref()).await?;
         // Set up logins first, because a node that cannot authenticate users must not join a
         // cluster.

@@ -20,7 +20,7 @@ use ring::hmac;
 use varve_client::boot_clock;
 use varve_protocol::WireError;
 use varve_raft::{Auth, wall_clock};
-use varve_types::{ApiError, Caller, ClusterVersion, Rule};
+use varve_types::{ApiError, Caller};
 
 use super::error::KeyError;
 use super::jwt::Jwt;
@@ -36,7 +36,6 @@ const MAC_BYTES: usize = 32;
 pub(crate) struct TokenScope<'a> {
     pub(crate) auth: &'a Auth,
     pub(crate) cluster_id: u64,
-    pub(crate) version: ClusterVersion,
     /// Whether the token is checked against up-to-date users and roles. They are up to date if they include
     /// every change acknowledged before the token arrived.
     pub(crate) is_confirmed: bool,
@@ -102,14 +101,9 @@ impl Tokens {
             self.uses.note_issue(token.as_bytes(), boot_clock());
             return Ok((session, token));
         }
-        let revision = if scope.version.has(Rule::RevocableTokens) {
-            Caller::BY_TOKEN | auth.revision()
-        } else {
-            user.since
-        };
         let content = SimpleToken {
             name,
-            revision,
+            revision: Caller::BY_TOKEN | auth.revision(),
             issued,
         };
         let (token, mac) = content.seal(auth.secret(), scope.cluster_id);
@@ -122,8 +116,8 @@ impl Tokens {
     pub(crate) fn open(&self, scope: TokenScope<'_>, token: &str) -> Result<Caller, TokenRefusal> {
         let auth = scope.auth;
         let invalid = || TokenRefusal::Invalid(ApiError::InvalidAuthToken);
-        let (name, revision, is_of_login) = match &self.jwt {
-            Some(jwt) => self.open_jwt(jwt, scope, token)?,
+        let (name, revision) = match &self.jwt {
+            Some(jwt) => self.open_jwt(jwt, token)?,
             None => self.open_simple(scope, token)?,
         };
         // As in etcd, an external issuer may create JSON Web Tokens for a future revision.
@@ -132,7 +126,7 @@ impl Tokens {
         }
         let user = auth.user(&name).ok_or_else(invalid)?;
         let since = auth.tokens_since(user);
-        if revision >= if is_of_login { since } else { user.since } {
+        if revision >= since {
             let since = Caller::BY_TOKEN | since;
             return Ok(Caller { name, since });
         }
@@ -142,13 +136,12 @@ impl Tokens {
         })
     }
 
-    /// Returns the user and revision of an authentic, unexpired simple token, and whether that
-    /// revision dates from the login, as opposed to the user's last password change.
+    /// Returns the user and revision of an authentic, unexpired simple token.
     fn open_simple(
         &self,
         scope: TokenScope<'_>,
         token: &str,
-    ) -> Result<(String, u64, bool), TokenRefusal> {
+    ) -> Result<(String, u64), TokenRefusal> {
         let opened = SimpleToken::open(scope.auth.secret(), scope.cluster_id, token);
         let (content, mac) = opened.ok_or(TokenRefusal::Invalid(ApiError::InvalidAuthToken))?;
         // Others may know a weak key. A token with it is forged if logins wait for the next key, or if
@@ -162,26 +155,18 @@ impl Tokens {
         if !self.uses.note(&mac, age, boot_clock()) {
             return Err(TokenRefusal::Ended(content.name));
         }
-        let revision = content.revision & !Caller::BY_TOKEN;
-        Ok((content.name, revision, revision != content.revision))
+        Ok((content.name, content.revision & !Caller::BY_TOKEN))
     }
 
-    /// Returns the user and revision of an authentic, unexpired JSON Web Token, and whether that
-    /// revision dates from the login. In tokens of earlier releases, it dates from the user's last
-    /// password change.
-    fn open_jwt(
-        &self,
-        jwt: &Jwt,
-        scope: TokenScope<'_>,
-        token: &str,
-    ) -> Result<(String, u64, bool), TokenRefusal> {
+    /// Returns the user and revision of an authentic, unexpired JSON Web Token.
+    fn open_jwt(&self, jwt: &Jwt, token: &str) -> Result<(String, u64), TokenRefusal> {
         let opened = jwt.open(token);
         let (name, revision, end) =
             opened.ok_or(TokenRefusal::Invalid(ApiError::InvalidAuthToken))?;
         if end <= (self.clock)() && !self.uses.has(token.as_bytes(), boot_clock()) {
             return Err(TokenRefusal::Ended(name));
         }
-        Ok((name, revision, scope.version.has(Rule::RevocableTokens)))
+        Ok((name, revision))
     }
 
     /// Extends the lifetime of a valid token, unless its kind has a fixed expiry.
@@ -304,7 +289,6 @@ mod tests {
         TokenScope {
             auth,
             cluster_id: 1,
-            version: ClusterVersion::NEWEST,
             is_confirmed: false,
             awaits_key: false,
         }
@@ -354,28 +338,6 @@ mod tests {
             ..scope(&auth)
         };
         assert!(tokens.open(restored, &token).is_err());
-    }
-
-    #[test]
-    fn tokens_of_earlier_releases_are_accepted() {
-        let (auth, joe) = users();
-        let fourth = TokenScope {
-            version: ClusterVersion::FOURTH,
-            ..scope(&auth)
-        };
-        let [simple, jwt] = kinds().map(|config| Tokens::new(&config).unwrap());
-        let (_, token) = simple.issue(fourth, &joe).unwrap();
-        let bytes = URL_SAFE_NO_PAD.decode(&token).unwrap();
-        let (mac, rest) = bytes.split_at(MAC_BYTES);
-        hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, b""), rest, mac).unwrap();
-        assert!(rest.starts_with(&joe.since.to_le_bytes()));
-        assert!(simple.open(scope(&auth), &token).is_ok());
-        let token = jwt
-            .jwt
-            .as_ref()
-            .unwrap()
-            .issue("joe", joe.since, wall_clock());
-        assert!(jwt.open(fourth, &token.unwrap()).is_ok());
     }
 
     #[test]

@@ -7,10 +7,6 @@ use varve_types::{ClusterVersion, Rule};
 
 use crate::config::{AutoCompaction, Config};
 
-/// The first line of a member's reply to `/features`, which signals support for cluster version 2. Releases
-/// that support no higher version send and recognize only this line.
-const SECOND_VERSION: &str = "early-compaction";
-
 /// The settings that a member's flags ask for, and that hold for the whole cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -28,20 +24,29 @@ pub(crate) struct Wishes {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Features {
     follows: u8,
-    /// The cluster-wide settings that the member's flags ask for. `None` from earlier releases, which do not
-    /// send them.
+    /// The cluster-wide settings that the member's flags ask for. `None` if a proxy has answered in
+    /// its place.
     pub(crate) wishes: Option<Wishes>,
 }
 
-/// The refusal of a node whose release is too old for the cluster version.
+/// The refusal of a node whose release is too old.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "the cluster version is {version}, and a node of an earlier release cannot follow it: start \
-     that node with the release of the other members"
-)]
-pub(crate) struct OutdatedNode {
-    version: ClusterVersion,
+pub(crate) enum OutdatedNode {
+    #[error(
+        "one of the two nodes runs a release before 0.5.0, to which this release does not talk: \
+         {UPGRADE_ADVICE}"
+    )]
+    ForThisRelease,
+    #[error(
+        "the cluster version is {version}, and a node of an earlier release cannot follow it: start \
+         that node with the release of the other members"
+    )]
+    ForTheCluster { version: ClusterVersion },
 }
+
+/// The two ways from a release before 0.5.0 to this one.
+pub(crate) const UPGRADE_ADVICE: &str =
+    "stop all members before you start this release on each, or upgrade all to 0.5.0 first";
 
 /// Fails with a message for the operator if a node that supports cluster versions only up to
 /// `follows` cannot be a member of this cluster.
@@ -50,10 +55,13 @@ pub(crate) fn check_follows(
     members: &Membership,
 ) -> Result<(), OutdatedNode> {
     let version = members.cluster_version();
-    if follows >= version {
-        return Ok(());
+    if follows < ClusterVersion::OLDEST {
+        Err(OutdatedNode::ForThisRelease)
+    } else if follows < version {
+        Err(OutdatedNode::ForTheCluster { version })
+    } else {
+        Ok(())
     }
-    Err(OutdatedNode { version })
 }
 
 impl Wishes {
@@ -78,19 +86,19 @@ impl Wishes {
             follows: ClusterVersion::NEWEST.0,
             wishes: Some(self.clone()),
         };
-        let json = serde_json::to_string(&features).unwrap_or_default();
-        format!("{SECOND_VERSION}\n{json}\n")
+        serde_json::to_string(&features).unwrap_or_default() + "\n"
     }
 }
 
 impl Features {
-    /// Parses a features report. An empty report stands for the first cluster version.
+    /// Parses a features report, whose JSON may follow other lines. Any other text counts as the report of
+    /// the oldest release that the handshake accepts.
     pub(crate) fn parse(body: &str) -> Self {
         let told = body
             .lines()
             .find_map(|line| serde_json::from_str(line).ok());
         told.unwrap_or(Self {
-            follows: 1 + u8::from(body.lines().any(|line| line == SECOND_VERSION)),
+            follows: ClusterVersion::OLDEST.0,
             wishes: None,
         })
     }
@@ -115,22 +123,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peers_list_of_supported_features_is_parsed_in_the_format_of_every_release() {
+    fn a_features_report_matches_its_golden_text_and_other_answers_count_as_the_oldest_release() {
         let wishes = Wishes {
             quota_bytes: 7,
             early_compaction: true,
             auto_compaction: AutoCompaction::Revisions(9),
             v2_prefix: None,
         };
-        let golden = "early-compaction\n{\"follows\":8,\"wishes\":{\"quotaBytes\":7,\
+        let golden = "{\"follows\":8,\"wishes\":{\"quotaBytes\":7,\
             \"earlyCompaction\":true,\"autoCompaction\":{\"Revisions\":9}}}\n";
         assert_eq!(wishes.answer(), golden);
         for (body, follows, wishes) in [
             (golden, 8, Some(wishes)),
-            ("{\"follows\":5,\"more\":1}", 5, None),
-            ("early-compaction", 2, None),
-            ("404 page not found\n", 1, None),
-            ("{\"message\":\"it heals\"}", 1, None),
+            ("early-compaction\n{\"follows\":5,\"more\":1}", 5, None),
+            ("404 page not found\n", 7, None),
+            ("{\"message\":\"it heals\"}", 7, None),
         ] {
             assert_eq!(Features::parse(body), Features { follows, wishes });
         }

@@ -12,7 +12,7 @@ mod peer_http;
 mod presence;
 
 pub(crate) use directory::{Directory, JoinTarget, LookupError, is_of_this_host};
-pub(crate) use features::{Features, Wishes, check_follows};
+pub(crate) use features::{Features, UPGRADE_ADVICE, Wishes, check_follows};
 pub(crate) use former_cluster::{FormerCluster, is_restored, was_always_alone};
 pub use leave::Leave;
 pub use notice::StandbyNotice;

@@ -35,10 +35,6 @@ impl MemberReport {
     }
 }
 
-/// The HTTP header with which a member reports that its data is corrupt. It is sent for older builds (commit
-/// 8597b81), which read it when they choose the next leader.
-pub(crate) const DAMAGED_HEADER: &str = "x-varve-damaged";
-
 /// The identity of a running node, which it sends along with its member list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct NodeStamp {

@@ -1,4 +1,4 @@
-//! Compresses the frames of one connection between members, from cluster version 6 on.
+//! Compresses the frames of one connection between members.
 //!
 //! Each frame can refer to earlier ones. So an update of an object compresses to about the size of
 //! its change, although it is sent in a separate frame.

@@ -301,7 +301,7 @@ async fn greet(
                     wanted: hello.from,
                 }));
             }
-            Ok((stream, check_release(shared, &hello).await?))
+            Ok((stream, check_release(shared, &hello)?))
         }
         PeerFrame::Refused(refusal) => Err(PeerError::RefusedByPeer(refusal)),
         _ => Err(PeerError::Unexpected(frame.header.opcode)),
@@ -310,21 +310,8 @@ async fn greet(
 
 /// Returns the highest cluster version that the sender of `hello` supports. Fails if that is too
 /// low.
-async fn check_release(
-    shared: &TransportState,
-    hello: &PeerHello,
-) -> Result<ClusterVersion, PeerError> {
-    let follows = match ClusterVersion::of_tag(&hello.server_version) {
-        Some(follows) => follows,
-        // The hello does not distinguish cluster versions 1 and 2, so ask the member over HTTP.
-        None => {
-            shared.check_follows(ClusterVersion::SECOND)?;
-            let answer = peer_client::features(&shared.dialer, &shared.urls_of(hello.from)).await;
-            answer.map_or(ClusterVersion::FIRST, |it| {
-                it.follows().min(ClusterVersion::SECOND)
-            })
-        }
-    };
+fn check_release(shared: &TransportState, hello: &PeerHello) -> Result<ClusterVersion, PeerError> {
+    let follows = ClusterVersion::of_tag(&hello.server_version).unwrap_or_default();
     shared.check_follows(follows).map(|()| follows)
 }
 
@@ -385,7 +372,7 @@ pub(super) async fn welcome(
     }
     let certificate = MemberCertificate::of(stream, &shared.dialer);
     check_member(shared, hello, certificate.as_ref()).await?;
-    let follows = check_release(shared, hello).await?;
+    let follows = check_release(shared, hello)?;
     if !is_offer {
         let mut answer = Vec::new();
         peer::encode_hello(&mut answer, &own_hello(shared, hello.from, hello.channel));

@@ -199,7 +199,7 @@ impl PeerLink {
     ) -> Result<(), PeerError> {
         let (input, output) = tokio::io::split(stream);
         let pings = Pings::default();
-        let timeout = liveness::answer_timeout(follows, shared.election_timeout);
+        let timeout = liveness::answer_timeout(shared.election_timeout);
         let writer = Box::new(FrameWriter::new(shared, to, follows, output));
         let ended = tokio::select! {
             biased;

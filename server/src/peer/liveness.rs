@@ -15,13 +15,12 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 use varve_protocol::Empty;
 use varve_protocol::peer::{self, PeerFrame};
-use varve_types::{ClusterVersion, Rule};
 
 use super::handshake::{FrameReader, PeerError};
 use crate::telemetry::metrics::Peer;
 use crate::tuning::{
-    OLD_PEER_ANSWER_TIMEOUT, PEER_ANSWER_ELECTION_TIMEOUTS, PEER_ARRIVAL_INTERVAL,
-    PEER_PING_INTERVAL, PEER_RECEIPT_INTERVAL, PEER_TIMEOUT,
+    PEER_ANSWER_ELECTION_TIMEOUTS, PEER_ARRIVAL_INTERVAL, PEER_PING_INTERVAL,
+    PEER_RECEIPT_INTERVAL, PEER_TIMEOUT,
 };
 
 /// Returns the ping timer. It does not make up for ticks that were missed during a pause of this
@@ -46,15 +45,9 @@ pub(super) struct Pings {
     asked: Mutex<Option<Instant>>,
 }
 
-/// Returns the ping timeout for a member that supports cluster versions up to `follows`. An
-/// operator who has raised the election timeout expects slower answers.
-pub(super) fn answer_timeout(follows: ClusterVersion, election_timeout: Duration) -> Duration {
-    let least = if follows.has(Rule::PromptPingAnswers) {
-        PEER_TIMEOUT
-    } else {
-        OLD_PEER_ANSWER_TIMEOUT
-    };
-    least.max(election_timeout * PEER_ANSWER_ELECTION_TIMEOUTS)
+/// Returns the ping timeout. An operator who has raised the election timeout expects slower answers.
+pub(super) fn answer_timeout(election_timeout: Duration) -> Duration {
+    PEER_TIMEOUT.max(election_timeout * PEER_ANSWER_ELECTION_TIMEOUTS)
 }
 
 impl Pings {

@@ -39,7 +39,7 @@ use tokio::sync::watch;
 use varve_client::tls::Stream;
 use varve_protocol::peer::Refusal;
 use varve_raft::{Membership, NodeHandle, SnapshotStream, Transport};
-use varve_types::{ClusterVersion, Rule};
+use varve_types::ClusterVersion;
 
 use crate::members::{Presence, check_follows};
 use crate::net::tls::Dialer;
@@ -105,8 +105,8 @@ impl TransportState {
             .unwrap_or_default()
     }
 
-    /// Returns this member's own peer URLs, as far as they fit into a hello. An earlier version
-    /// accepted URLs of any length.
+    /// Returns this member's own peer URLs, as far as they fit into a hello. The data of an
+    /// earlier release may have URLs of any length.
     fn own_urls(&self) -> Vec<String> {
         varve_raft::fitting_urls(&self.urls_of(self.member_id())).to_vec()
     }
@@ -124,12 +124,7 @@ impl TransportState {
     /// Returns the bytes to send for `frame`, compressed with the connection's `packer` if
     /// compression is allowed.
     fn packed<'f>(&self, packer: &'f mut FramePacker, frame: &'f [u8]) -> &'f [u8] {
-        let is_due = |node: &NodeHandle| {
-            node.members()
-                .cluster_version()
-                .has(Rule::CompressedStreams)
-        };
-        if !self.may_compress || !self.node.get().is_some_and(is_due) {
+        if !self.may_compress {
             return frame;
         }
         let packed = packer.pack(frame);

@@ -12,11 +12,9 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use varve_client::tls::Stream;
 use varve_protocol::peer::{self, Channel, PeerHello};
-use varve_types::Rule;
 
 use super::handshake::{PeerError, dial, own_hello, read_hello, write};
 use super::{PeerPort, TransportState};
-use crate::members::peer_client;
 use crate::tuning::{OFFER_LIFETIME, OFFER_RETRY_INTERVAL, PEER_TIMEOUT};
 
 impl PeerPort {
@@ -72,16 +70,6 @@ async fn offer_at(
     to: u64,
     url: &str,
 ) -> Result<(Stream, PeerHello), PeerError> {
-    let version = shared
-        .node
-        .get()
-        .map(|node| node.members().cluster_version());
-    if !version.is_some_and(|it| it.has(Rule::AnnouncedVersions)) {
-        let answer = peer_client::features(&shared.dialer, &[url.to_owned()]).await;
-        if !answer.is_some_and(|it| it.follows().has(Rule::AnnouncedVersions)) {
-            return Err(PeerError::Other("its release knows no offers".to_owned()));
-        }
-    }
     let dialed = timeout(PEER_TIMEOUT, dial(shared, url)).await;
     let mut stream = dialed.unwrap_or(Err(PeerError::Timeout))?;
     let mut offer = Vec::new();

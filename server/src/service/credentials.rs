@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use varve_etcd_api::json::from_base64;
 use varve_protocol::{AuthenticateRequest, Request, WireError};
 use varve_raft::Auth;
-use varve_types::{ApiError, Caller, Rule};
+use varve_types::{ApiError, Caller, ClusterVersion};
 
 use super::peer::Peer;
 use super::{Gate, Guarded, Patience, Service};
@@ -172,7 +172,7 @@ impl Service {
         // this login at once, and etcd's clients would then abandon their watches.
         let _ = timeout(
             TOKEN_KEY_TIMEOUT,
-            self.node.until(|| !self.is_new_key_due(&self.node.auth())),
+            self.node.until(|| !self.node.auth().has_weak_key()),
         )
         .await;
         let auth = self.node.auth();
@@ -190,26 +190,22 @@ impl Service {
         Err(ApiError::AuthFailed.into())
     }
 
-    /// Waits until a new, restored or moved cluster has set its version, or has shown that it cannot.
-    /// Below version 5, a lagging member would accept a write with a revoked token. Fails after the
-    /// request timeout.
+    /// Waits until a new, restored or moved cluster has negotiated its version, or has shown that it cannot.
+    /// Fails after the request timeout.
     pub(super) async fn await_first_agreement(&self) -> Result<(), ApiError> {
-        // A cluster sets its quota last, after its version and the prefix of `/v2`.
-        let agreed = self.node.until(|| self.node.members().quota().is_some());
-        tokio::select! {
-            agreed = timeout(self.cluster.request_timeout, agreed) => agreed.or(Err(ApiError::Timeout)),
-            _ = self.lifecycle.cannot_agree.wait() => Ok(()),
-        }
-    }
-
-    /// Returns whether the leader is about to replace a weak token signing key, as after a restore.
-    fn is_new_key_due(&self, auth: &Auth) -> bool {
-        if !auth.has_weak_key() {
-            return false;
-        }
-        let members = self.node.members();
-        let will_agree = members.quota().is_none() && !self.lifecycle.cannot_agree.initialized();
-        will_agree || members.cluster_version().has(Rule::RevocableTokens)
+        let node = &self.node;
+        let agreed = async {
+            node.until(|| node.members().cluster_version() >= ClusterVersion::OLDEST)
+                .await;
+            tokio::select! {
+                // A cluster sets its quota last, after its version and the prefix of `/v2`.
+                () = node.until(|| node.members().quota().is_some()) => {}
+                _ = self.lifecycle.cannot_agree.wait() => {}
+            }
+        };
+        timeout(self.cluster.request_timeout, agreed)
+            .await
+            .or(Err(ApiError::Timeout))
     }
 
     /// Returns the user if this member has verified the password before, and knows of no password
@@ -260,9 +256,8 @@ impl Service {
         TokenScope {
             auth,
             cluster_id: self.identity.cluster_id,
-            version: self.node.members().cluster_version(),
             is_confirmed,
-            awaits_key: self.is_new_key_due(auth),
+            awaits_key: auth.has_weak_key(),
         }
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use varve_engine::mvcc::View;
 use varve_protocol::WireError;
 use varve_raft::{Auth, Proposal, Replies, Responder};
-use varve_types::{ApiError, Caller, Check, Command, Rule, push_command};
+use varve_types::{ApiError, Caller, Check, Command, push_command};
 
 use super::{Peer, Service, ask, encoded, random_id};
 use crate::login::caller_without_password;
@@ -35,9 +35,6 @@ struct GuardedClient {
     caller: Option<Caller>,
     /// The client's identity, encoded as a command that is prepended to each of its Raft proposals.
     command: Vec<u8>,
-    /// The client's identity in the legacy encoding, if it logged in with a token. It is prepended to the
-    /// client's Raft proposals while the cluster version is below 5.
-    former_command: Option<Vec<u8>>,
     connection: ClientLink,
     origin: Arc<Origin>,
 }
@@ -81,12 +78,10 @@ impl Guarded {
             origin.user.clone_from(&caller.name);
         }
         let command = caller.clone().map(command_of).unwrap_or_default();
-        let former = caller.as_ref().and_then(|it| former_caller(service, it));
         Self(Arc::new(GuardedClient {
             service: Arc::clone(service),
             caller,
             command,
-            former_command: former.map(command_of),
             connection,
             origin: Arc::new(origin),
         }))
@@ -147,10 +142,7 @@ impl Guarded {
     /// Returns the encoded command with which each proposal must begin. It is empty for the node's
     /// own proposals.
     pub(super) fn sender(&self) -> &[u8] {
-        match &self.0.former_command {
-            Some(former) if !knows_tokens(self) => former,
-            _ => &self.0.command,
-        }
+        &self.0.command
     }
 
     /// Proposes `count` commands, preceded by the identity of their sender. A client's commands go
@@ -249,27 +241,6 @@ fn command_of(caller: Caller) -> Vec<u8> {
     let mut command = Vec::new();
     push_command(&mut command, sender.opcode(), &encoded(&sender));
     command
-}
-
-/// Returns whether all members understand [`Caller::BY_TOKEN`].
-fn knows_tokens(service: &Service) -> bool {
-    service
-        .node
-        .members()
-        .cluster_version()
-        .has(Rule::RevocableTokens)
-}
-
-/// Returns a token session in the form that earlier releases understand, if the cluster may include
-/// such releases. A session that is already invalid needs no other form, because all releases
-/// reject it.
-fn former_caller(service: &Service, caller: &Caller) -> Option<Caller> {
-    if caller.since & Caller::BY_TOKEN == 0 || knows_tokens(service) {
-        return None;
-    }
-    let since = service.node.auth().identify(caller).ok()?.since;
-    let name = caller.name.clone();
-    Some(Caller { name, since })
 }
 
 fn revision_of(auth: Option<&Auth>) -> u64 {

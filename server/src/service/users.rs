@@ -79,13 +79,7 @@ impl Guarded {
         let ends_tokens =
             matches!(&change, AuthChange::ChangePassword { name, .. } if name == ROOT);
         let change = Command::Auth(change);
-        let written = if ends_tokens
-            && self
-                .node
-                .members()
-                .cluster_version()
-                .has(Rule::RevocableTokens)
-        {
+        let written = if ends_tokens {
             let key = new_token_key()?;
             self.write_before(&change, Some((opcode::TOKEN_KEY, &key)))
                 .await?

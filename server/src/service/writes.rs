@@ -16,14 +16,13 @@ use std::time::Instant;
 
 use tokio::sync::oneshot;
 use varve_engine::mvcc::{
-    CommandResponse, Reply, View, always_grows, announcement, least_version, may_grow, reply_bytes,
-    validate,
+    CommandResponse, Reply, View, always_grows, announcement, may_grow, reply_bytes, validate,
 };
 use varve_protocol::{ErrorCode, WireError};
-use varve_raft::{Replies, Responder, Stages, least_version_for};
+use varve_raft::{Replies, Responder, Stages};
 use varve_types::{
-    ApiError, ClusterVersion, Command, MAX_KEY_BYTES, MAX_LONG_KEY_BYTES, MAX_REPLY_BYTES,
-    MAX_STORED_KEY_BYTES, PutRequest, ResponseHeader, Rule, TxnRequest, opcode, push_command,
+    ApiError, Command, MAX_LONG_KEY_BYTES, MAX_REPLY_BYTES, MAX_STORED_KEY_BYTES, ResponseHeader,
+    TxnRequest, opcode, push_command,
 };
 
 use super::commands::encoded;
@@ -31,7 +30,6 @@ use super::{Guarded, Service, ask, too_long};
 use crate::memory::{NO_ROOM_FOR_REPLY, Permit, Share};
 use crate::runtime::wakes;
 use crate::telemetry::metrics::{Kind, Kinds, add};
-use crate::tuning::CLUSTER_VERSION_POLL_INTERVAL;
 
 /// Size in bytes at which a batch takes no further writes. A write of this size starts a new batch.
 const BATCH_BYTES: usize = 1 << 20;
@@ -81,8 +79,6 @@ pub(crate) struct ClientBatch<W> {
 /// The steps that a write needs before or after its Raft proposal.
 #[derive(Default, PartialEq)]
 struct ExtraSteps {
-    /// The cluster version that must be reached before the write is proposed.
-    version: Option<ClusterVersion>,
     /// An encoded command that is proposed ahead of the write, so that the members prepare for its large
     /// deletions. Empty if the write has none.
     announcement: Vec<u8>,
@@ -111,8 +107,7 @@ impl<W: Default> Writes<W> {
     ) -> Result<&mut ClientBatch<W>, WireError> {
         client.check_command(command, body.len())?;
         let reply_bytes = client.check_reply(command, || client.node.view())?;
-        let mut steps = ExtraSteps::of(client, command);
-        steps.version = client.check_version(command, body.len(), reply_bytes)?;
+        let steps = ExtraSteps::of(client, command);
         let may_join = steps == ExtraSteps::default()
             && reply_bytes < MAX_REPLY_BYTES
             && body.len() < BATCH_BYTES;
@@ -393,15 +388,7 @@ impl Service {
         let usual = self.limits.request_bytes.min(USUAL_VALUE_BYTES);
         let most = reply_bytes(command, usual);
         let limit = self.memory.reply_bytes;
-        // Below cluster version 4, members apply a transaction even if its reply is too large.
-        let is_checked_later = || {
-            self.node
-                .members()
-                .cluster_version()
-                .has(Rule::RehearsedTxns)
-        };
-        let may_fit = most <= limit && (most < MAX_REPLY_BYTES || is_checked_later());
-        if most == 0 || may_fit && usual == self.limits.request_bytes {
+        if most == 0 || most <= limit && usual == self.limits.request_bytes {
             return Ok(most);
         }
         let view = view();
@@ -444,49 +431,6 @@ impl Service {
 }
 
 impl Guarded {
-    /// Rejects a write of length `bytes` if the members would not all apply it the same way at the
-    /// current cluster version. Returns the version that the write must wait for.
-    fn check_version(
-        &self,
-        command: &Command<'_>,
-        bytes: usize,
-        reply_bytes: usize,
-    ) -> Result<Option<ClusterVersion>, WireError> {
-        let is_plain = |put: &PutRequest<'_>| put.key.len() <= MAX_KEY_BYTES && bytes < BATCH_BYTES;
-        if matches!(command, Command::Put(put) if is_plain(put)) {
-            return Ok(None);
-        }
-        let members = self.node.members();
-        let version = members.cluster_version();
-        if version.has(Rule::LongRequests) {
-            return Ok(None);
-        }
-        // A command is preceded by its length and opcode.
-        let least = least_version(command).max(least_version_for(self.sender().len() + 5 + bytes));
-        // A new cluster sets its version before its quota. So while it has no quota, the version
-        // may still rise, and the write waits instead of failing.
-        if version < least && members.quota().is_some() {
-            let error = ApiError::RequestTooLarge;
-            let text = format!(
-                "{error}: a key over {MAX_KEY_BYTES} bytes or a request of 4 MiB needs cluster \
-                 version {least}, and the cluster has {version}; see `varvectl cluster-version`"
-            );
-            return Err(match least {
-                ClusterVersion::THIRD => WireError::new(ErrorCode::Api(error), text),
-                _ => ApiError::NotCapable.into(),
-            });
-        }
-        // Reject a command whose previous values are too large, because members with compression
-        // might accept it while the others reject it.
-        let size = || self.node.view().previous_size(command, MAX_REPLY_BYTES);
-        if reply_bytes >= MAX_REPLY_BYTES
-            && tokio::task::block_in_place(size).is_ok_and(|size| size > MAX_REPLY_BYTES)
-        {
-            return Err(ApiError::PreviousValuesTooLarge.into());
-        }
-        Ok((version < least).then_some(least))
-    }
-
     /// Proposes one command, and returns the reply once it is committed and applied here. Once the
     /// future is dropped, the command is not sent or resent to a leader.
     pub(crate) fn write<'g>(
@@ -521,23 +465,14 @@ impl Guarded {
         }
     }
 
-    /// Waits until the required cluster version is reached, until this member has pre-read the keys
-    /// of large deletions so that they delay no other write, and until memory for the replies is
-    /// available. The other members pre-read those keys at the same time.
+    /// Waits until this member has pre-read the keys of large deletions so that they delay no other
+    /// write, and until memory for the replies is available. The other members pre-read those keys at the
+    /// same time.
     async fn prepare(
         &self,
         steps: ExtraSteps,
         reply_bytes: usize,
     ) -> Result<Option<ReplyReservation>, ApiError> {
-        let lacks = |version| self.node.members().cluster_version() < version;
-        while steps.version.is_some_and(lacks) {
-            // Like every write, this linearizable read fails if no leader is elected.
-            ask(|responder| self.node.read(responder)).await?;
-            if self.node.members().quota().is_some() && steps.version.is_some_and(lacks) {
-                return Err(ApiError::NotCapable);
-            }
-            tokio::time::sleep(CLUSTER_VERSION_POLL_INTERVAL).await;
-        }
         if !steps.announcement.is_empty() {
             // If the members reject the advance notice of a large deletion, they report the reason
             // in the reply to the deletion itself.

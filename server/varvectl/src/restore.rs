@@ -12,9 +12,8 @@ use varve_engine::mvcc::{
 use varve_migrate::mistaken;
 use varve_migrate::new_member::NewMember;
 use varve_migrate::paced::Paced;
-use varve_protocol::{HelloResponse, SnapshotBase};
+use varve_protocol::SnapshotBase;
 use varve_raft::{Loaded, RaftError, Restored, load_increment_until, load_snapshot, restore_with};
-use varve_types::{ClusterVersion, Rule};
 
 use crate::failure::{CtlError, CtlResult, failed};
 
@@ -61,27 +60,15 @@ pub(crate) fn open_snapshot(path: &Path) -> CtlResult<SnapshotFileReader<io::Buf
         .map_err(of_file(path))
 }
 
-/// Returns whether the snapshots of a member may be compressed. While the cluster can be downgraded
-/// to an earlier release, that release must be able to restore them.
-pub(crate) fn may_compress(hello: &HelloResponse) -> bool {
-    ClusterVersion::of_tag(&hello.cluster_version).is_some_and(|it| it.has(Rule::CompressedStreams))
-}
-
 /// Writes the chunk `first` and the rest of a node's snapshot to a file.
 pub(crate) async fn download<E: From<ClientError> + From<CtlError>>(
     snapshot: &mut Snapshot,
     first: &[u8],
     file: &File,
-    is_compressed: bool,
     unwritten: impl Fn(SnapshotFileError) -> CtlError,
 ) -> Result<(), E> {
     let file = file.try_clone().map_err(failed)?;
-    let begin = if is_compressed {
-        SnapshotFileWriter::compressed
-    } else {
-        SnapshotFileWriter::new
-    };
-    let mut writer = begin(Paced::new(file)).map_err(&unwritten)?;
+    let mut writer = SnapshotFileWriter::compressed(Paced::new(file)).map_err(&unwritten)?;
     writer.push(first).map_err(&unwritten)?;
     while let Some(chunk) = snapshot.next().await? {
         let pushed = beside_the_sockets(move || writer.push(&chunk).map(|()| writer));

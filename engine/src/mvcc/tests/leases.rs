@@ -122,7 +122,7 @@ fn a_lease_that_expires_behind_a_large_one_keeps_all_its_keys_until_the_next_com
 #[test]
 fn below_cluster_version_8_a_large_lease_is_revoked_in_several_commands() {
     let mut bench = Bench::new();
-    bench.version = Some(ClusterVersion::SEVENTH);
+    bench.version = Some(ClusterVersion(7));
     grant(&mut bench, 5, 60).unwrap();
     grant(&mut bench, 6, 60).unwrap();
     for number in 0..10_001 {

@@ -131,7 +131,7 @@ fn at_cluster_version_2_the_reply_limit_counts_deltas_as_uncompressed() {
         ..TxnRequest::default()
     });
     let mut txn = bench.store.begin(BatchOptions::default()).unwrap();
-    txn.follow(ClusterVersion::SECOND);
+    txn.follow(ClusterVersion(2));
     let reply = txn.apply_silent(&command).unwrap();
     assert_eq!(reply.result, Err(ApiError::PreviousValuesTooLarge));
 }

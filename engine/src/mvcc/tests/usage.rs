@@ -137,7 +137,7 @@ fn below_cluster_version_8_history_keeps_half_the_free_quota_even_if_removal_lag
     let command = Command::Put(put(b"k", &[0; 59]));
     let mut eager = Bench::new();
     let mut lazy = Bench::new();
-    eager.version = Some(ClusterVersion::SEVENTH);
+    eager.version = Some(ClusterVersion(7));
     lazy.version = eager.version;
     let mut compactions = Vec::new();
     for _ in 0..42 {

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 
 use raft::{INVALID_ID, ProgressState};
 use varve_engine::mutations::{Mutation, is_on};
-use varve_types::{DecodeError, Rule};
+use varve_types::DecodeError;
 
 use super::health::Health;
 use super::raft_node::RaftNode;
@@ -105,18 +105,14 @@ impl Leadership {
     pub(super) fn leader_changed(&mut self, raft: &RaftNode) {
         self.better = None;
         self.replicated_at = raft.tick;
-        // Remember earlier transfer attempts only if there are no health reports. A damaged leader
-        // can then find a healthy successor only by trying each member in turn.
-        let is_blind = !raft.follows(Rule::Reports);
-        self.offers
-            .retain(|id, _| is_blind && raft.membership.get(*id).is_some());
+        self.offers.clear();
     }
 
     /// Returns whether this member is isolated: it reaches neither a leader nor a quorum, or no
     /// election has succeeded for a long time. A member that is waiting for its first leader is not
     /// isolated.
     pub(super) fn is_isolated(&self, raft: &RaftNode) -> bool {
-        let Some(led_at) = self.led_at.filter(|_| raft.follows(Rule::Reports)) else {
+        let Some(led_at) = self.led_at else {
             return false;
         };
         raft.tick - led_at >= raft.settings.isolation_tenths(LEADERLESS_ELECTION_TENTHS)
@@ -136,8 +132,7 @@ impl Leadership {
         let is_overdue = health.log_waited(raft.tick) > raft.settings.request_timeout_ticks;
         let works = |id: &u64| match self.peers.report(*id) {
             Some(report) if raft.is_connected(*id) => report.condition != Condition::Stalled,
-            // Without reports, a follower hears only from its leader.
-            _ => raft.is_connected(*id) || !raft.follows(Rule::Reports) || is_overdue,
+            _ => raft.is_connected(*id) || is_overdue,
         };
         let working = raft.other_voters().filter(works).count();
         2 * working > raft.membership.voters().count() || working > 0 && !health.is_log_stuck()
@@ -268,7 +263,7 @@ impl Leadership {
         let gets_snapshot =
             |id| (raft.progress(id)).is_some_and(|it| it.state == ProgressState::Snapshot);
         raft.tick - self.replicated_at >= raft.settings.request_timeout_ticks
-            && self.are_others_a_quorum(raft, raft.follows(Rule::Reports))
+            && self.are_others_a_quorum(raft, true)
             && !raft.other_voters().any(gets_snapshot)
             && !is_on(Mutation::CrawlingLeaderLeads)
     }
@@ -315,7 +310,7 @@ impl Leadership {
 
 /// Sends this voter's health report to all other members.
 fn send_reports(raft: &mut RaftNode, own: &Report) {
-    if !raft.follows(Rule::Reports) || !raft.is_voter() {
+    if !raft.is_voter() {
         return;
     }
     let others = raft

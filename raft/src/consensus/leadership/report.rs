@@ -42,7 +42,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// The health report assumed for a member that sends none, as before cluster version 4. Leadership is
+    /// The health report assumed for a member from which none has arrived. Leadership is
     /// transferred to such a member only if the leader is damaged, leaving or stalled.
     pub(super) const UNKNOWN: Self = Self {
         condition: Condition::Works,

@@ -10,11 +10,7 @@ use varve_types::{Command, LeaseExpireRequest, opcode, push_command};
 use super::table::Due;
 use super::{Lessor, commands_after};
 use crate::consensus::raft_node::RaftNode;
-use crate::log::entry;
 use crate::tuning::LEASE_EXPIRIES_PER_SECOND;
-
-/// The proposer id in log entries that expire leases. It names no member, because no client waits for them.
-const NO_PROPOSER: u64 = 0;
 
 impl Lessor {
     /// Returns the ticks until [`Lessor::end_due_leases`] can have work.
@@ -86,9 +82,5 @@ fn propose_end(raft: &mut RaftNode, ids: Vec<i64>) {
     command.encode_body(&mut body);
     let mut commands = Vec::new();
     push_command(&mut commands, command.opcode(), &body);
-    let proposals = std::iter::once((&commands[..], 1));
-    let data = entry::encode(NO_PROPOSER, 0, proposals, commands.len());
-    if let Err(error) = raft.propose(data) {
-        tracing::debug!("leases were not ended yet: {error}");
-    }
+    raft.propose_unawaited(&commands, 1);
 }

@@ -9,7 +9,7 @@
 //! | 20 | a new leader's question about deadlines | `[u64 term][u64 number]` and ids |
 //! | 21 | the answer | `[u64 term][u64 number]` and times |
 //!
-//! The purpose is 0 for the time to live, 1 for a renewal, and from cluster version 5 on 2 for the deadline.
+//! The purpose is 0 for the time to live, 1 for a renewal, and 2 for the deadline.
 //! Ids are `[u32 count]` and an `i64` each. Times are `[u32 count]`, and for each `[i64 ttl]`
 //! and `[u64 milliseconds left]`, where a time to live of 0 stands for an unknown one.
 

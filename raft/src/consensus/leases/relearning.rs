@@ -1,5 +1,4 @@
 //! A follower gets the deadlines of leases from the leader, if it may have missed or forgotten keep-alives.
-//! From cluster version 5 on.
 //!
 //! Invariants:
 //! 1. The leader reports only deadlines that were set in its own term, which cover all acknowledged
@@ -8,8 +7,6 @@
 //! 3. An answer changes no lease that was renewed, removed or granted again since the request.
 
 use std::collections::HashMap;
-
-use varve_types::Rule;
 
 use super::message::{LeaseMessage, LeaseTime};
 use super::{Lessor, Purpose};
@@ -38,9 +35,7 @@ impl Relearning {
 impl Lessor {
     /// Sends the next request for deadlines to the leader, if one is due.
     pub(super) fn ask_for_deadlines(&mut self, raft: &mut RaftNode) {
-        let may_ask = raft.follows(Rule::KeptLeaseDeadlines)
-            && raft.leader() != raft::INVALID_ID
-            && !raft.is_leader();
+        let may_ask = raft.leader() != raft::INVALID_ID && !raft.is_leader();
         if !may_ask || raft.tick < self.relearning.next_at {
             return;
         }

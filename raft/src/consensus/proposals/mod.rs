@@ -7,7 +7,7 @@
 //! 1. Every proposal has a number of its own, and numbers ascend without gaps. An entry names the
 //!    numbers of its proposals, and may return from another member's log at any later time. So numbers
 //!    must not repeat after a restart, and begin at a random one.
-//! 2. No proposal takes effect twice. From cluster version 4 on, an entry is *bound* to the term in
+//! 2. No proposal takes effect twice. An entry is *bound* to the term in
 //!    which it was sent: only that term's leader may append it. A bound entry that is still
 //!    uncommitted when an entry of a later term commits is certainly lost, and is sent again. If a
 //!    snapshot has replaced the log, the entry's fate is unknown, so its clients get an error. The
@@ -25,8 +25,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use varve_engine::mutations::{Mutation, is_on};
-use varve_engine::wal::{FIRST_MAX_PAYLOAD_BYTES, MAX_PAYLOAD_BYTES};
-use varve_types::{ApiError, ClusterVersion, Commands, Rule};
+use varve_engine::wal::MAX_PAYLOAD_BYTES;
+use varve_types::{ApiError, Commands};
 
 use crate::log::entry::{self, EntryHeader};
 use crate::responder::{Proposal, Replies, Responder};
@@ -36,14 +36,6 @@ use crate::tuning::{
 
 /// Maximum bytes of commands in one proposal. With its headers it must fit a log record.
 pub const MAX_PROPOSAL_BYTES: usize = MAX_PAYLOAD_BYTES - 4096;
-
-/// Returns the lowest cluster version at which all members can log a proposal of length `bytes`.
-pub fn least_version_for(bytes: usize) -> ClusterVersion {
-    if bytes > FIRST_MAX_PAYLOAD_BYTES - 4096 {
-        return Rule::LongRequests.since();
-    }
-    ClusterVersion::FIRST
-}
 
 /// Returns the length that the commands of a proposal would have without compression. The work of the
 /// appliers depends on that length.

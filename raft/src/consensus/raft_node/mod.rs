@@ -16,7 +16,7 @@ use bytes::Bytes;
 use raft::RawNode;
 use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
 use varve_engine::mutations::{Mutation, is_on};
-use varve_types::Rule;
+use varve_types::ClusterVersion;
 
 use super::flow_control::Flow;
 use super::{elections, raft_logger};
@@ -28,6 +28,9 @@ use crate::tuning::{
     LEASE_SILENCE_HEARTBEATS, MAX_APPENDS_IN_FLIGHT, MAX_PROMOTION_LAG, MAX_TERM_STEP,
     MIN_ISOLATION_UNIT_MICROS, STEP_ASIDE_ELECTION_TENTHS,
 };
+
+/// The proposer in the header of an entry that no member awaits.
+const NO_PROPOSER: u64 = 0;
 
 /// Settings of a replica, in ticks and bytes.
 #[derive(Debug, Clone)]
@@ -214,9 +217,9 @@ impl RaftNode {
         prs.is_singleton() && prs.conf().voters().contains(self.own_id())
     }
 
-    /// Returns whether the cluster version enables `rule`.
-    pub(crate) fn follows(&self, rule: Rule) -> bool {
-        self.membership.cluster_version().has(rule)
+    /// Returns whether the cluster version is below the one at which this release accepts writes.
+    pub(crate) fn has_old_version(&self) -> bool {
+        self.membership.cluster_version() < ClusterVersion::OLDEST
     }
 
     /// Returns the ids of the voters other than this member.
@@ -231,8 +234,7 @@ impl RaftNode {
         let prs = self.tracker();
         let voters = prs.conf().voters();
         let are_enough = self.membership.voters().count() <= 3 || is_on(Mutation::PairOfFive);
-        self.follows(Rule::QuorumOfTwo)
-            && self.log().newest_change() <= self.applied
+        self.log().newest_change() <= self.applied
             && self.membership.get(self.own_id()).is_some()
             && voters.contains(id)
             && are_enough
@@ -277,23 +279,31 @@ impl RaftNode {
         self.step_proposal(self.request(MessageType::MsgPropose, entry))
     }
 
-    /// Returns a request to the leader. From cluster version 4 on, its `log_term` is this member's term:
+    /// Proposes `count` encoded commands whose replies nobody awaits. They may be lost, so the caller
+    /// repeats them until it sees their effect.
+    pub(crate) fn propose_unawaited(&mut self, commands: &[u8], count: u32) {
+        let proposals = std::iter::once((commands, count));
+        let data = entry::encode(NO_PROPOSER, 0, proposals, commands.len());
+        if let Err(error) = self.propose(data) {
+            tracing::debug!("a proposal of this member was dropped: {error}");
+        }
+    }
+
+    /// Returns a request to the leader. Its `log_term` is this member's term:
     /// raft-rs forbids a `term` in such a message.
     pub(super) fn request(&self, kind: MessageType, entry: Entry) -> Message {
         let mut message = Message::default();
         message.set_msg_type(kind);
         message.from = self.own_id();
         message.entries.push(entry);
-        if self.follows(Rule::TermBoundProposals) {
-            message.log_term = self.term();
-        }
+        message.log_term = self.term();
         message
     }
 
     /// Passes a proposal to raft-rs. A leader timestamps and appends its entries, and a follower
     /// forwards them to the leader.
     pub(super) fn step_proposal(&mut self, mut message: Message) -> raft::Result<()> {
-        if self.follows(Rule::DatedEntries) && self.is_leader() && self.time > 0 {
+        if self.is_leader() && self.time > 0 {
             for entry in message.entries.iter_mut() {
                 if let Some(dated) = entry::with_time(&entry.data, self.time) {
                     entry.data = dated;

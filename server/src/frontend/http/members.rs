@@ -9,7 +9,7 @@ use varve_raft::Membership;
 use super::body::Incoming;
 use super::health;
 use super::response::{JSON, PLAIN, Reply, of_cluster, ok, reply, with_header};
-use crate::members::peer_client::{Certainty, DAMAGED_HEADER, MemberJson, NodeStamp};
+use crate::members::peer_client::{Certainty, MemberJson, NodeStamp};
 use crate::net::tls::MemberCertificate;
 use crate::service::Service;
 use crate::tuning::{MEMBER_LIST_CONFIRM_TIMEOUT, RETIREMENT_PERIOD};
@@ -36,11 +36,7 @@ pub(super) async fn members(service: &Service, request: &Request<Incoming>) -> R
     let answer = list_members(service, &service.node.members());
     let answer = with_header(answer, Certainty::HEADER, certainty.name());
     let stamp = serde_json::to_string(&service.cluster.stamp).unwrap_or_default();
-    let answer = with_header(answer, NodeStamp::HEADER, &stamp);
-    if service.node.found_damage().is_some() {
-        return with_header(answer, DAMAGED_HEADER, "true");
-    }
-    answer
+    with_header(answer, NodeStamp::HEADER, &stamp)
 }
 
 /// Makes this member leave its cluster at its next clean shutdown. `DELETE` withdraws the request.

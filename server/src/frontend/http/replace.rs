@@ -72,8 +72,7 @@ impl Applicant {
         let name = certificate(request).and_then(MemberCertificate::common_name);
         Self {
             certificate: certificate(request).cloned(),
-            // Earlier releases do not report which cluster version they support.
-            follows: told.map_or(ClusterVersion::SECOND, ClusterVersion),
+            follows: told.map(ClusterVersion).unwrap_or_default(),
             origin: Arc::new(Origin {
                 user: String::new(),
                 certificate: name.unwrap_or_default(),

@@ -58,7 +58,7 @@ fn replayed_writes_keep_their_timestamps() {
 #[test]
 fn below_cluster_version_4_a_restore_is_refused_if_no_backup_ran_at_the_target_time() {
     let mut cluster = Cluster::start(1, &[]);
-    let hold = format!("role add {}", ClusterVersion::THIRD.hold_role());
+    let hold = format!("role add {}", ClusterVersion(3).hold_role());
     for line in [&hold, "snapshot save held"] {
         run(&cluster, line).unwrap();
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use varve_engine::mvcc::{SnapshotFact, SnapshotInfo};
 use varve_raft::{cluster_version_in, is_auth_record, wall_clock};
-use varve_types::Rule;
+use varve_types::ClusterVersion;
 
 use super::chain::Chain;
 use super::directory::{Backup, History, shell_word};
@@ -16,6 +16,9 @@ use crate::output::note;
 use crate::restore::open_snapshot;
 use crate::time::format_time;
 use crate::tuning::{BACKUP_AWAY_SECONDS, BACKUP_QUIET_SECONDS};
+
+/// The cluster version from which each log entry has the leader's time.
+const WITH_LEADERS_TIMES: ClusterVersion = ClusterVersion(4);
 
 /// The state to restore.
 #[derive(Clone, Copy)]
@@ -203,7 +206,7 @@ impl Facts {
             }
             SnapshotFact::Record { name, value } => {
                 let version = cluster_version_in(name, value);
-                self.has_leaders_times |= version.is_some_and(|it| it.has(Rule::DatedEntries));
+                self.has_leaders_times |= version.is_some_and(|it| it >= WITH_LEADERS_TIMES);
             }
             _ => {}
         }

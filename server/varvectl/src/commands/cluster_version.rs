@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use varve_client::{AuthChange, Client, ClientError};
 use varve_types::ClusterVersion;
 
-use crate::failure::{CtlError, CtlResult, bail};
+use crate::failure::{CtlResult, bail};
 use crate::output;
 use crate::settings::Settings;
 
@@ -36,12 +36,7 @@ pub(super) async fn run(args: &ClusterVersionArgs, settings: &Settings) -> CtlRe
             // A new cluster lists its roles only once it has its version.
             holds(&client).await?;
             let (present, _) = ask(&client, settings).await?;
-            let version = version.map(ClusterVersion).or(present).ok_or_else(|| {
-                CtlError::bad_args(
-                    "the members run a release that does not tell its cluster version: use `hold 2` \
-                     for a5b6eb5, or `hold 1` for 6837613",
-                )
-            })?;
+            let version = version.map_or(present, ClusterVersion);
             check_hold(present, version)?;
             Some(version)
         }
@@ -73,14 +68,14 @@ async fn add_hold(client: &Client, settings: &Settings, version: ClusterVersion)
     checked
 }
 
-fn check_hold(present: Option<ClusterVersion>, hold: ClusterVersion) -> CtlResult {
-    match present.filter(|present| *present > hold) {
-        Some(present) => bail!(
+fn check_hold(present: ClusterVersion, hold: ClusterVersion) -> CtlResult {
+    if present > hold {
+        bail!(
             "the cluster version has risen to {present} already, and it never falls: only a \
              restored snapshot leads back to version {hold}"
-        ),
-        None => Ok(()),
+        );
     }
+    Ok(())
 }
 
 async fn holds(client: &Client) -> Result<Vec<ClusterVersion>, ClientError> {
@@ -89,8 +84,8 @@ async fn holds(client: &Client) -> Result<Vec<ClusterVersion>, ClientError> {
     Ok(holds.flatten().collect())
 }
 
-/// Returns the cluster version, if any endpoint reports it, and a status line for each endpoint.
-async fn ask(client: &Client, settings: &Settings) -> CtlResult<(Option<ClusterVersion>, String)> {
+/// Returns the cluster version, and a status line for each endpoint. Fails if no endpoint reports it.
+async fn ask(client: &Client, settings: &Settings) -> CtlResult<(ClusterVersion, String)> {
     // After a linearizable read, an endpoint knows of every version increase so far.
     client.member_list(true).await?;
     let mut version = None;
@@ -99,21 +94,24 @@ async fn ask(client: &Client, settings: &Settings) -> CtlResult<(Option<ClusterV
         let told = match client.hello(endpoint).await {
             Ok(hello) => {
                 version = version.max(ClusterVersion::of_tag(&hello.body.cluster_version));
-                match ClusterVersion::of_tag(&hello.body.server_version) {
-                    Some(newest) => format!("follows up to version {newest}"),
-                    None => "follows up to version 1 or 2".to_owned(),
-                }
+                let newest = ClusterVersion::of_tag(&hello.body.server_version);
+                format!("follows up to version {}", newest.unwrap_or_default())
             }
             Err(error) => format!("does not answer: {error}"),
         };
         lines.push_str(&format!("{endpoint} {told}\n"));
     }
-    Ok((version, lines))
+    match version {
+        Some(version) => Ok((version, lines)),
+        None => bail!(
+            "no endpoint tells the cluster version:\n{}",
+            lines.trim_end()
+        ),
+    }
 }
 
 async fn show(client: &Client, settings: &Settings) -> CtlResult {
     let (version, endpoints) = ask(client, settings).await?;
-    let version = version.map_or("1 or 2".to_owned(), |version| version.to_string());
     let hold = match holds(client).await.map(|holds| holds.into_iter().min()) {
         Ok(Some(hold)) => format!("held at {hold}"),
         Ok(None) => "not held".to_owned(),

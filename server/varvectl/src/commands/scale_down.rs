@@ -92,9 +92,6 @@ async fn retire(member: &ListedMember, settings: &Settings) -> CtlResult {
         };
         match reply.status {
             200 => return Ok(()),
-            404 => bail!(
-                "member {name} runs a release before 0.3.0: upgrade first, and scale down then"
-            ),
             _ => bail!(
                 "member {name} refuses: {}",
                 String::from_utf8_lossy(&reply.body).trim()

@@ -21,8 +21,8 @@ use crate::failure::{CtlError, CtlResult, EXIT_INTERRUPTED, bail, bail_args, exi
 use crate::output::{note, say, to_stderr, to_stdout};
 use crate::printer::{Printer, SnapshotStatus};
 use crate::restore::{
-    DEFAULT_BUMP, FILE_MODE, RestoreOptions, base_of, check_chain, download, may_compress,
-    open_snapshot, outline, restore, verify,
+    DEFAULT_BUMP, FILE_MODE, RestoreOptions, base_of, check_chain, download, open_snapshot,
+    outline, restore, verify,
 };
 use crate::settings::Settings;
 
@@ -121,9 +121,7 @@ pub(crate) async fn fetch(
     };
     let first = snapshot.next().await.map_err(|error| advise(error, base))?;
     let first = first.unwrap_or_default();
-    let hello = client.hello(endpoint).await;
-    let is_compressed = hello.is_ok_and(|it| may_compress(&it.body));
-    download(&mut snapshot, &first, file, is_compressed, interrupted).await
+    download(&mut snapshot, &first, file, interrupted).await
 }
 
 /// Adds advice to the error with which a node refuses an incremental snapshot since `base`.

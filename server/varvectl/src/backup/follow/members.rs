@@ -6,7 +6,6 @@ use varve_protocol::{SnapshotBase, StatusResponse};
 
 use super::transfer::{Setback, Transfer};
 use crate::failure::{CtlError, CtlResult};
-use crate::restore::may_compress;
 use crate::settings::Settings;
 use crate::tuning::BACKUP_SILENCE_TIMEOUT;
 
@@ -15,8 +14,6 @@ pub(super) struct Members {
     clients: Vec<(String, Client)>,
     /// Whether the endpoint in use has answered since the backup process switched to it.
     is_connected: bool,
-    /// Whether the cluster version allowed compressed files when the member was last asked.
-    may_compress: bool,
     /// The last completed snapshot stream from the endpoint in use. The next snapshot reuses its connection.
     finished: Option<Snapshot>,
 }
@@ -34,7 +31,6 @@ impl Members {
         Ok(Self {
             clients,
             is_connected: false,
-            may_compress: false,
             finished: None,
         })
     }
@@ -60,7 +56,7 @@ impl Members {
         if !self.is_connected {
             // The first request is exempt from `BACKUP_SILENCE_TIMEOUT`, because connecting may
             // take long and its own error names the cause, such as an unknown certificate.
-            self.may_compress = may_compress(&client.hello(endpoint).await?.body);
+            client.hello(endpoint).await?;
             self.is_connected = true;
         }
         let status = timeout(BACKUP_SILENCE_TIMEOUT, async {
@@ -73,22 +69,20 @@ impl Members {
 
     pub(super) async fn full_snapshot(&mut self) -> Result<Transfer, Setback> {
         let (endpoint, client) = &self.clients[0];
-        // Ask again whether compression is allowed, because the cluster version may have risen.
-        self.may_compress = may_compress(&client.hello(endpoint).await?.body);
         let opened = timeout(client.config().command_timeout, client.snapshot(endpoint)).await;
-        Transfer::begin(opened.map_err(|_| Setback::Silence)??, self.may_compress).await
+        Transfer::begin(opened.map_err(|_| Setback::Silence)??).await
     }
 
     pub(super) async fn changes_since(&mut self, base: SnapshotBase) -> Result<Transfer, Setback> {
         if let Some(finished) = self.finished.take()
             && let Some(snapshot) = finished.reopen_since(base).await
         {
-            return Transfer::begin(snapshot, self.may_compress).await;
+            return Transfer::begin(snapshot).await;
         }
         let (endpoint, client) = &self.clients[0];
         let opening = client.snapshot_since(endpoint, base);
         let opened = timeout(client.config().command_timeout, opening).await;
-        Transfer::begin(opened.map_err(|_| Setback::Silence)??, self.may_compress).await
+        Transfer::begin(opened.map_err(|_| Setback::Silence)??).await
     }
 
     pub(super) fn reuse(&mut self, finished: Snapshot) {

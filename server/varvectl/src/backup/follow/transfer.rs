@@ -68,16 +68,12 @@ impl ChainEnd {
 pub(super) struct Transfer {
     snapshot: Snapshot,
     first: Vec<u8>,
-    is_compressed: bool,
     /// The applied index, revision and state hash of this snapshot: the base of the next incremental one.
     pub(super) base: SnapshotBase,
 }
 
 impl Transfer {
-    pub(super) async fn begin(
-        mut snapshot: Snapshot,
-        is_compressed: bool,
-    ) -> Result<Self, Setback> {
+    pub(super) async fn begin(mut snapshot: Snapshot) -> Result<Self, Setback> {
         let first = snapshot.next().await?.unwrap_or_default().to_vec();
         let mut head = SnapshotFileWriter::new(std::io::sink()).map_err(failed)?;
         head.push(&first).map_err(failed)?;
@@ -85,7 +81,6 @@ impl Transfer {
             base: base_of(&head.info().unwrap_or_default()),
             snapshot,
             first,
-            is_compressed,
         })
     }
 
@@ -102,14 +97,7 @@ impl Transfer {
     pub(super) async fn save(mut self, path: &Path) -> Result<Snapshot, Setback> {
         let unwritten = |error| failed(format!("cannot write {}: {error}", path.display()));
         let output = Output::create(path, FILE_MODE).map_err(cannot("write", path))?;
-        download::<Setback>(
-            &mut self.snapshot,
-            &self.first,
-            output.file(),
-            self.is_compressed,
-            unwritten,
-        )
-        .await?;
+        download::<Setback>(&mut self.snapshot, &self.first, output.file(), unwritten).await?;
         let finished = beside_the_sockets(|| output.finish()).await;
         // If only the sync of the folder fails, remove the file, so that the next round can reuse
         // its sequence number.
