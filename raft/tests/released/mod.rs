@@ -5,13 +5,15 @@
 //! directories: `stopped` has everything in the store, and `killed` in the log.
 //! `varvectl snapshot save` wrote the snapshot.
 
+mod clusters;
+
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{Cursor, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::common::{put, read};
+use crate::common::{put, read, wait};
 use flate2::read::GzDecoder;
 use tar::Archive;
 use varve_engine::backend::memory::Memory;
@@ -21,7 +23,7 @@ use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::mvcc::{SnapshotFileReader, SnapshotSink, Store, View};
 use varve_raft::layout::{Layout, member_dir, upgrade_step};
 use varve_raft::{Config, InitialCluster, NoTransport, Node, load_snapshot, open_stopped, restore};
-use varve_types::RangeRequest;
+use varve_types::{ClusterVersion, RangeRequest};
 
 /// The expected content of one release's fixture files.
 struct Release {
@@ -117,6 +119,11 @@ fn config(data_dir: &Path) -> Config {
     }
 }
 
+fn await_oldest_version(node: &Node) {
+    let has_risen = || node.handle().members().cluster_version() == ClusterVersion::OLDEST;
+    wait("the oldest version", || has_risen().then_some(()));
+}
+
 /// Returns the highest format version among the log segments in `data_dir`.
 fn log_format(data_dir: &Path) -> u8 {
     let formats = std::fs::read_dir(data_dir.join("wal"))
@@ -186,7 +193,7 @@ fn data_directories_and_snapshots_of_earlier_releases_open_with_all_their_data()
 /// its own cluster version.
 #[test]
 fn directories_of_cluster_versions_3_to_5_keep_their_data_and_get_the_newest_log_format() {
-    for (commit, format, version) in [("8597b81", 2, 3), ("5494b14", 3, 4), ("4a24efe", 4, 5)] {
+    for (commit, format) in [("8597b81", 2), ("5494b14", 3), ("4a24efe", 4)] {
         let release = Release {
             commit,
             ..RELEASES[2]
@@ -197,7 +204,7 @@ fn directories_of_cluster_versions_3_to_5_keep_their_data_and_get_the_newest_log
             .unwrap();
         assert_eq!(log_format(folder.path()), format);
         let (node, _) = release.open(folder.path(), release.killed);
-        assert_eq!(node.handle().members().cluster_version().0, version);
+        await_oldest_version(&node);
         node.shutdown().unwrap();
         assert_eq!(log_format(folder.path()), 7);
     }
@@ -242,7 +249,7 @@ fn a_directory_of_cluster_version_6_with_deltas_opens_with_all_its_data() {
         .unpack(&folder)
         .unwrap();
     let (node, view) = release.open(folder.path(), (394, 340));
-    assert_eq!(node.handle().members().cluster_version().0, 6);
+    await_oldest_version(&node);
     for key in ["zz1", "zz2"] {
         let request = RangeRequest {
             key: key.as_bytes(),

@@ -10,8 +10,6 @@ use varve_types::{
 };
 
 use super::restore::{lose, restore};
-use super::versions::SECOND_RELEASE;
-use crate::common::upgrade::{ABSENT, stand_in};
 use crate::common::{Cluster, Member, run_varvectl, wait_for_version};
 
 const VALUES: usize = 200;
@@ -184,45 +182,4 @@ async fn a_restored_cluster_expands_deltas_from_the_restored_values() {
     put_objects(&cluster.members[1].client(), 1).await;
     cluster.assert_same_state().await;
     assert!(cluster.members[1].metric(SAVED_IN_LOG) > 0.5 * PUT_BYTES);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_held_cluster_uses_only_formats_that_the_releases_of_its_version_read() {
-    let mut cluster = Cluster::prepare(3, &[]);
-    let third = Arc::new(Mutex::new(SECOND_RELEASE));
-    stand_in(cluster.members[2].peer_port, Arc::clone(&third));
-    cluster.spawn(0);
-    cluster.spawn(1);
-    cluster.wait_healthy();
-    varvectl(&cluster.members[0], &["cluster-version", "hold", "5"]);
-    *third.lock().unwrap() = ABSENT;
-    wait_for_version(&cluster.members[..2], 5);
-    assert!(cost_of_links(&cluster, 1).await > 1.0);
-    assert_eq!(snapshot_of(&cluster, "held").0, 1);
-
-    varvectl(&cluster.members[0], &["cluster-version", "hold", "6"]);
-    wait_for_version(&cluster.members[..2], 6);
-    assert!(cost_of_links(&cluster, 2).await < 0.5);
-    assert_eq!(snapshot_of(&cluster, "raised").0, 2);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn healthy_members_log_deltas_only_from_cluster_version_7_on() {
-    // The stand-in keeps the version low until it is held. The other four voters can spare one.
-    let mut cluster = Cluster::prepare(5, &[]);
-    let fifth = Arc::new(Mutex::new(SECOND_RELEASE));
-    stand_in(cluster.members[4].peer_port, Arc::clone(&fifth));
-    (0..4).for_each(|index| cluster.spawn(index));
-    cluster.wait_healthy();
-    let member = &cluster.members[0];
-    for version in [6, 7] {
-        varvectl(member, &["cluster-version", "hold", &version.to_string()]);
-        *fifth.lock().unwrap() = ABSENT;
-        wait_for_version(&cluster.members[..4], version);
-        put_objects(&member.client(), 1).await;
-        assert_eq!(
-            member.metric("varve_wal_applied_deltas_total") > 0.0,
-            version == 7
-        );
-    }
 }

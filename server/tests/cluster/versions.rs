@@ -1,26 +1,27 @@
-//! Tests of the cluster version, with a mock member of an earlier release.
+//! Tests of the cluster version, with mock members of earlier releases.
 
+use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use flate2::read::GzDecoder;
 use ring::hmac;
 use varve_protocol::peer::{Channel, PeerHello, encode_hello};
-use varve_types::{ApiError, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use varve_types::{Caller, ClusterVersion};
 
 use crate::common::http::{Answer, begin_as, send};
-use crate::common::upgrade::{ABSENT, stand_in};
+use crate::common::upgrade::start_before_upgrade;
 use crate::common::{
-    Cluster, Member, free_port, has_version, run_varvectl, varvectl, wait_for_version,
+    Cluster, Member, free_port, get, has_version, put, run_to_end, run_varvectl, varvectl,
+    wait_for_version,
 };
 
-const FIRST_RELEASE: &str = "HTTP/1.0 404 Not Found\r\n\r\n404 page not found\n";
-pub(super) const SECOND_RELEASE: &str = "HTTP/1.0 200 OK\r\n\r\nearly-compaction";
-
-/// Returns whether the first member accepts an earlier release's hello from the third member.
-async fn welcomes_the_third(cluster: &Cluster) -> bool {
+/// Sends the first member a hello of the third, with this version. Returns the answer as text.
+async fn greet_as(cluster: &Cluster, server_version: &str) -> String {
     let list = cluster.members[0]
         .client()
         .member_list(false)
@@ -32,7 +33,7 @@ async fn welcomes_the_third(cluster: &Cluster) -> bool {
         from: third.id,
         to: list.header.member_id,
         channel: Channel::Messages,
-        server_version: "0.1.0".to_owned(),
+        server_version: server_version.to_owned(),
         peer_urls: Vec::new(),
     };
     let mut bytes = Vec::new();
@@ -41,104 +42,132 @@ async fn welcomes_the_third(cluster: &Cluster) -> bool {
     let mut stream = TcpStream::connect(("127.0.0.1", cluster.members[0].peer_port)).unwrap();
     stream.write_all(&bytes).unwrap();
     let length = stream.read(&mut answer).unwrap();
-    let answer = String::from_utf8_lossy(&answer[..length]);
-    let is_welcome = answer.contains(concat!(env!("CARGO_PKG_VERSION"), "+cluster.8"));
-    assert!(is_welcome || answer.contains("cannot follow"), "{answer}");
-    is_welcome
+    String::from_utf8_lossy(&answer[..length]).into_owned()
 }
 
-async fn replace_all(member: &Member) -> Option<ApiError> {
-    let delete = DeleteRangeRequest::new(b"\0", b"\0");
-    let put = PutRequest {
-        key: b"k",
-        ..PutRequest::default()
-    };
-    let txn = TxnRequest {
-        success: vec![RequestOp::DeleteRange(delete), RequestOp::Put(put)],
-        ..TxnRequest::default()
-    };
-    let answer = member.client().txn(txn).await;
-    answer.err().map(|error| error.api().unwrap())
-}
-
-/// Returns the errors of a put with a long key, and of one with a large value.
-async fn put_beyond_old_limits(member: &Member) -> Vec<String> {
-    let mut errors = Vec::new();
-    for (key, value) in [(1921, 1), (1, 4 << 20)] {
-        let key = vec![b'k'; key];
-        let value = vec![b'v'; value];
-        let request = PutRequest::new(&key, &value);
-        let answer = member.client().put(&request).await;
-        errors.extend(answer.err().map(|error| error.to_string()));
-    }
-    errors
+/// Runs `varvectl` against the first member. Returns all its output.
+fn ctl(cluster: &Cluster, line: &str) -> String {
+    let endpoint = format!("--endpoints={}", cluster.members[0].endpoint());
+    let words = Vec::from_iter([&*endpoint].into_iter().chain(line.split(' ')));
+    let (out, error, _) = run_varvectl(&words);
+    out + &error
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_version_rises_as_far_as_members_and_operator_allow() {
-    let mut cluster = Cluster::prepare(3, &["--max-request-bytes=10485760"]);
-    let third = Arc::new(Mutex::new(FIRST_RELEASE));
-    let becomes = |answer| *third.lock().unwrap() = answer;
-    stand_in(cluster.members[2].peer_port, Arc::clone(&third));
-    cluster.spawn(0);
-    cluster.spawn(1);
-    cluster.wait_healthy();
+    let (cluster, upgrade) = start_before_upgrade();
     let endpoint = cluster.members[0].endpoint();
-    let ctl = |words: &[&str]| {
-        let start = ["--endpoints", &endpoint, "cluster-version"];
-        let (out, error, _) = run_varvectl(&[&start, words].concat());
-        out + &error
-    };
     let shown = |state| format!("cluster version {state}\n{endpoint} follows up to version 8\n");
-
-    // The transaction is rejected, because the earlier release would refuse it when applying it.
-    assert_eq!(
-        replace_all(&cluster.members[0]).await,
-        Some(ApiError::NotCapable)
-    );
-    assert!(welcomes_the_third(&cluster).await);
-    assert_eq!(ctl(&["hold"]), shown("1, held at 1"));
-    assert_eq!(ctl(&["hold", "2"]), shown("1, held at 2"));
-
-    becomes(SECOND_RELEASE);
-    wait_for_version(&cluster.members[..2], 2);
-    assert_eq!(replace_all(&cluster.members[1]).await, None);
-    assert!(welcomes_the_third(&cluster).await);
-    becomes(FIRST_RELEASE);
-    assert!(!welcomes_the_third(&cluster).await);
-
-    becomes(ABSENT);
-    for index in 0..2 {
-        cluster.members[index].kill();
-        cluster.spawn(index);
-    }
-    cluster.wait_healthy();
-    assert_eq!(ctl(&[]), shown("2, held at 2"));
-    let errors = put_beyond_old_limits(&cluster.members[0]).await;
-    let is_explained = |error: &String| error.contains("needs cluster version 3");
     assert!(
-        errors.len() == 2 && errors.iter().all(is_explained),
-        "{errors:?}"
+        greet_as(&cluster, "0.5.0+cluster.7")
+            .await
+            .contains("+cluster.8")
     );
-    assert!(ctl(&["release"]).contains(", not held\n"));
-    wait_for_version(&cluster.members[..2], 8);
-    assert_eq!(put_beyond_old_limits(&cluster.members[0]).await, [""; 0]);
-    becomes(SECOND_RELEASE);
-    assert!(!welcomes_the_third(&cluster).await, "however late it comes");
-    assert!(ctl(&["hold", "2"]).contains("has risen to 8 already"));
-    assert_eq!(ctl(&[]), shown("8, not held"));
+    for older in ["0.4.0+cluster.6", "0.1.0"] {
+        let answer = greet_as(&cluster, older).await;
+        assert!(answer.contains("upgrade all to 0.5.0 first"), "{answer}");
+    }
+    assert!(ctl(&cluster, "cluster-version hold 6").contains("has risen to 7 already"));
+    assert_eq!(ctl(&cluster, "cluster-version hold"), shown("7, held at 7"));
+
+    assert_eq!(
+        ctl(&cluster, "cluster-version release"),
+        shown("7, not held")
+    );
+    upgrade(&cluster);
+    let answer = greet_as(&cluster, "0.5.0+cluster.7").await;
+    assert!(answer.contains("cannot follow"), "{answer}");
+    assert_eq!(ctl(&cluster, "cluster-version"), shown("8, not held"));
 }
 
-#[tokio::test]
-async fn the_first_request_of_a_new_cluster_runs_at_the_newest_cluster_version() {
-    let cluster = Cluster::start(1, &[]);
-    assert_eq!(replace_all(&cluster.members[0]).await, None);
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_hold_below_the_oldest_version_is_replaced_before_the_first_write() {
+    let source = Cluster::start(1, &[]);
+    let file = source.path().join("snapshot").display().to_string();
+    for held in [1, 6] {
+        ctl(
+            &source,
+            &format!("role add {}", ClusterVersion(held).hold_role()),
+        );
+    }
+    ctl(&source, &format!("snapshot save {file}"));
+
+    let cluster = source.restore_another(&file);
+    let client = cluster.client();
+    // Below version 3, the members would refuse such a key.
+    let long = "k".repeat(2000);
+    put(&client, &long, "v").await.unwrap();
+    assert_eq!(get(&client, &long).await.as_deref(), Some("v"));
+    assert!(ctl(&cluster, "cluster-version").starts_with("cluster version 7, held at 7\n"));
+    let roles = ctl(&cluster, "role list");
+    assert_eq!(roles.trim(), ClusterVersion::OLDEST.hold_role());
+    cluster.members[0].wait_for_log("the cluster version is held at 1");
+    ctl(&cluster, "cluster-version release");
+    wait_for_version(&cluster.members, ClusterVersion::NEWEST.0);
 }
 
-#[tokio::test]
-async fn the_first_request_of_a_new_cluster_may_exceed_the_size_limits_of_older_cluster_versions() {
-    let cluster = Cluster::start(1, &["--max-request-bytes=10485760"]);
-    assert_eq!(put_beyond_old_limits(&cluster.members[0]).await, [""; 0]);
+/// Listens as a running member of an earlier release, whose answer to `/members` is `members`. Returns its
+/// peer URL.
+fn earlier_member(members: String, features: &'static str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let mut request = [0; 4096];
+            let _ = stream.read(&mut request);
+            let asks_features = request.starts_with(b"GET /features");
+            let answer = if asks_features { features } else { &members };
+            let _ = stream.write_all(answer.as_bytes());
+        }
+    });
+    url
+}
+
+fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            found.extend(contents(&path));
+        } else {
+            found.insert(path.clone(), fs::read(path).unwrap());
+        }
+    }
+    found
+}
+
+#[test]
+fn a_node_exits_and_changes_no_file_if_a_member_of_a_release_before_0_5_answers() {
+    let running = Cluster::start(1, &[]);
+    let listed = send(running.members[0].peer_port, "GET", "/members", "");
+    let head = listed.head.replace("http/1.0", "HTTP/1.0");
+    let with_stamp = head + &listed.text();
+    let without_stamp = with_stamp.replace("x-varve-node:", "x-other:");
+    let sixth = "HTTP/1.0 200 OK\r\n\r\nearly-compaction\n{\"follows\":6}\n";
+    for (fixture, members, features) in [
+        ("f28ace1", with_stamp, sixth),
+        ("6837613", without_stamp, "HTTP/1.0 404 Not Found\r\n\r\n"),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let archive = root.join(format!("../raft/tests/released/{fixture}-killed.tar.gz"));
+        let archive = GzDecoder::new(File::open(archive).unwrap());
+        tar::Archive::new(archive).unpack(&folder).unwrap();
+        let before = contents(folder.path());
+        let other = earlier_member(members, features);
+        let own = format!("http://127.0.0.1:{}", free_port());
+        let flags = [
+            "--name=keep",
+            "--data-dir=.",
+            &format!("--initial-advertise-peer-urls={own}"),
+            &format!("--initial-cluster=keep={own},other={other}"),
+        ];
+        let (code, output) = run_to_end(&flags, folder.path());
+        assert_eq!(code, Some(1), "{output}");
+        let reason = format!("the member at {other} runs a release before 0.5.0");
+        assert!(output.contains(&reason), "{output}");
+        assert!(contents(folder.path()) == before, "{fixture}");
+    }
 }
 
 pub(super) fn enable_auth(member: &Member) {
@@ -197,7 +226,6 @@ fn start_behind_filters() -> Cluster {
     cluster
 }
 
-/// Below version 5, a lagging member would accept a write with a revoked token.
 #[test]
 fn a_new_cluster_has_the_newest_version_once_authentication_is_enabled() {
     let mut cluster = Cluster::prepare(3, &["--bcrypt-cost=4"]);
@@ -248,65 +276,31 @@ fn authentication_and_v2_work_although_the_members_never_agree_on_a_version() {
     assert_eq!(send(port, "GET", "/v2/keys/a", "").status, 200);
     enable_auth(&cluster.members[0]);
     log_in(&cluster.members[0]);
-    assert!(has_version(&cluster.members[0], 1));
+    assert!(has_version(&cluster.members[0], 7));
 }
 
 #[test]
-fn tokens_signed_with_roots_password_hash_are_rejected_once_a_random_key_replaces_it() {
+fn a_change_of_roots_password_does_not_make_its_hash_the_key_for_tokens() {
     const HASH: &str = "$2b$04$E/ezSmtUMOtBzDmXxyTPb.d4q2MB5Cj1cRRljSSv3SwC8k1Sdudou";
-    let mut cluster = Cluster::prepare(3, &["--bcrypt-cost=4"]);
-    let third = Arc::new(Mutex::new(SECOND_RELEASE));
-    stand_in(cluster.members[2].peer_port, Arc::clone(&third));
-    cluster.spawn(0);
-    cluster.spawn(1);
-    cluster.wait_healthy();
-    let port = cluster.members[0].client_port;
+    let cluster = Cluster::start(1, &["--bcrypt-cost=4"]);
+    enable_auth(&cluster.members[0]);
     let post = |authorization: &str, path: &str, body: &str| {
-        let request = ("POST", &*format!("/v3/{path}"));
-        Answer::after(begin_as(port, authorization, request, body)).status
+        let port = cluster.members[0].client_port;
+        Answer::after(begin_as(port, authorization, ("POST", path), body)).status
     };
-    let admin = format!("Basic {}", STANDARD.encode("admin:pw"));
-    for name in ["admin", "root"] {
-        post(
-            "",
-            "auth/user/add",
-            &format!(r#"{{"name":"{name}","password":"pw"}}"#),
+    let root = format!("Basic {}", STANDARD.encode("root:pw"));
+    let hash = STANDARD.encode(HASH);
+    let change = format!(r#"{{"name":"root","hashedPassword":"{hash}"}}"#);
+    assert_eq!(post(&root, "/v3/auth/user/changepw", &change), 200);
+    for revision in 1..8 {
+        let revision = Caller::BY_TOKEN | revision;
+        let issued = varve_raft::wall_clock().to_le_bytes();
+        let content = [&revision.to_le_bytes()[..], &issued, b"root"].concat();
+        let code = hmac::sign(
+            &hmac::Key::new(hmac::HMAC_SHA256, HASH.as_bytes()),
+            &content,
         );
-        post(
-            "",
-            "auth/user/grant",
-            &format!(r#"{{"user":"{name}","role":"root"}}"#),
-        );
+        let token = URL_SAFE_NO_PAD.encode([code.as_ref(), &content].concat());
+        assert_eq!(post(&token, "/v3/kv/put", r#"{"key":"aw=="}"#), 401);
     }
-    assert_eq!(post("", "auth/enable", "{}"), 200);
-    let apply_template = || {
-        let body = format!(
-            r#"{{"name":"root","hashedPassword":"{}"}}"#,
-            STANDARD.encode(HASH)
-        );
-        assert_eq!(post(&admin, "auth/user/changepw", &body), 200);
-    };
-    // Build a token for admin, a user created at auth revision 2. Sign it as earlier releases do,
-    // with root's password hash as the key.
-    let content = [
-        &2_u64.to_le_bytes()[..],
-        &varve_raft::wall_clock().to_le_bytes(),
-        b"admin",
-    ]
-    .concat();
-    let code = hmac::sign(
-        &hmac::Key::new(hmac::HMAC_SHA256, HASH.as_bytes()),
-        &content,
-    );
-    let token = URL_SAFE_NO_PAD.encode([code.as_ref(), &content].concat());
-    let put = || post(&token, "kv/put", r#"{"key":"aw=="}"#);
-    apply_template();
-    assert_eq!(put(), 200, "all releases have the same key");
-
-    *third.lock().unwrap() = ABSENT;
-    cluster.members[0].wait_for_log("a random key signs tokens from now on");
-    assert_eq!(put(), 401);
-    apply_template();
-    assert_eq!(put(), 401);
-    assert_eq!(cluster.members[0].log().matches("a random key").count(), 1);
 }

@@ -8,10 +8,10 @@ use super::{Cluster, wait_for_version};
 
 const SEVENTH_VERSION: &str = "HTTP/1.0 200 OK\r\n\r\n{\"follows\":7}";
 /// The mock's answer for a member that has never run.
-pub const ABSENT: &str = "";
+const ABSENT: &str = "";
 
 /// Listens on a peer port, and replies to each features request with the current `answer`.
-pub fn stand_in(port: u16, answer: Arc<Mutex<&'static str>>) {
+fn stand_in(port: u16, answer: Arc<Mutex<&'static str>>) {
     std::thread::spawn(move || {
         let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
         for mut stream in listener.incoming().flatten() {

@@ -100,6 +100,15 @@ pub struct Member {
 
 impl Cluster {
     pub fn start(size: usize, adjust: impl Fn(&mut Config)) -> Self {
+        let mut cluster = Self::prepare(size, adjust);
+        for index in 0..size {
+            cluster.boot(&format!("n{index}"));
+        }
+        cluster
+    }
+
+    /// Returns a cluster whose members do not run yet.
+    pub fn prepare(size: usize, adjust: impl Fn(&mut Config)) -> Self {
         let url = |i: usize| format!("http://10.0.0.{}:2380", i + 1);
         let list: Vec<String> = (0..size).map(|i| format!("n{i}={}", url(i))).collect();
         let initial = InitialCluster::parse(&list.join(",")).unwrap();
@@ -122,7 +131,7 @@ impl Cluster {
             adjust(&mut config);
             let name = config.name.clone();
             cluster.members.insert(
-                name.clone(),
+                name,
                 Member {
                     node: None,
                     disk,
@@ -130,7 +139,6 @@ impl Cluster {
                     config,
                 },
             );
-            cluster.boot(&name);
         }
         cluster
     }

@@ -55,26 +55,14 @@ fn replayed_writes_keep_their_timestamps() {
     assert_eq!(read.unwrap(), "a\nv\n");
 }
 
+/// Release 0.5.0 wrote this backup of a cluster that was held at version 3. The backup was not running
+/// when a key and a user were added, nor at the target time.
 #[test]
-fn below_cluster_version_4_a_restore_is_refused_if_no_backup_ran_at_the_target_time() {
-    let mut cluster = Cluster::start(1, &[]);
-    let hold = format!("role add {}", ClusterVersion(3).hold_role());
-    for line in [&hold, "snapshot save held"] {
-        run(&cluster, line).unwrap();
-    }
-    replace_data(&mut cluster, Some("held --bump-revision=0"));
-    wait_for_version(&cluster.members, 3);
-    let follower = Follower::start(&cluster, "");
-    await_saved(&cluster, 1);
-    drop(follower);
-    for line in ["put a v", "user add new:pw"] {
-        run(&cluster, line).unwrap();
-    }
-    let seconds = [(); 3].map(|()| passed_second());
-    let _follower = Follower::start(&cluster, "");
-    await_saved(&cluster, 2);
-    let at = format!("backup --at {}", seconds[1]);
-    let error = keys_of(&cluster, &at).unwrap_err();
+fn a_backup_from_below_cluster_version_4_refuses_a_time_at_which_it_was_not_running() {
+    let cluster = Cluster::prepare(1, &[]);
+    let backup = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/backup-of-version-3");
+    std::os::unix::fs::symlink(backup, cluster.path().join("backup")).unwrap();
+    let error = keys_of(&cluster, "backup --at 1799171804").unwrap_err();
     for doubt in ["may have a wrong time", "users or roles changed", "--rev"] {
         assert!(error.contains(doubt), "{error}");
     }
