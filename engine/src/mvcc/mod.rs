@@ -39,6 +39,7 @@ mod checksum;
 mod compaction;
 mod deletion;
 mod entries;
+mod entry_rules;
 mod error;
 mod events;
 mod hash;

@@ -1,9 +1,8 @@
 //! The bytes in use of a published state and of an open transaction, and the automatic compaction
 //! of history to stay within the quota.
 
-use varve_types::{ClusterVersion, Rule};
-
 use super::compaction::compact;
+use super::entry_rules::EntryRules;
 use super::error::Result;
 use super::store::WriteTxn;
 use super::view::View;
@@ -48,7 +47,7 @@ impl WriteTxn<'_> {
     pub fn give_way(&mut self, quota: u64) -> Result<bool> {
         let read = &*self.writer.batch;
         let state = &mut self.writer.state;
-        let allowed = allowed_history(quota, state.usage.live, self.writer.version);
+        let allowed = allowed_history(quota, state.usage.live, self.writer.rules);
         if state.usage.readable() <= allowed {
             return Ok(false);
         }
@@ -70,9 +69,9 @@ impl WriteTxn<'_> {
 
 /// Returns the bytes of history that may stay beside `live` bytes. Together they may fill nine tenths
 /// of `quota`, and history may always take half of the room that the live bytes leave.
-fn allowed_history(quota: u64, live: u64, version: ClusterVersion) -> u64 {
+fn allowed_history(quota: u64, live: u64, rules: EntryRules) -> u64 {
     let half_of_room = quota.saturating_sub(live) / 2;
-    if !version.has(Rule::LongHistory) {
+    if !rules.keeps_long_history {
         return half_of_room;
     }
     half_of_room.max((quota - quota / 10).saturating_sub(live))

@@ -6,17 +6,17 @@
 //! bytes, and may visit a limited number of keys.
 //!
 //! In an embedded store, a range that needs more is truncated and sets `more`. etcd's clients would
-//! assume that the missing keys were deleted. So from cluster version 4 on, members refuse such a
-//! transaction too.
+//! assume that the missing keys were deleted. So members refuse such a transaction too.
 
 use varve_types::{
-    ApiError, ClusterVersion, Command, KeyRange, KeyValue, MAX_LONG_KEY_BYTES, MAX_REPLY_BYTES,
-    RequestOp, ResponseOp, Rule, TxnRequest, TxnResponse,
+    ApiError, Command, KeyRange, KeyValue, MAX_LONG_KEY_BYTES, MAX_REPLY_BYTES, RequestOp,
+    ResponseOp, TxnRequest, TxnResponse,
 };
 
 use super::LATEST;
 use super::budget::StepBudget;
 use super::entries::{decode, has_fields, key_value, peek_range, range_sums, whole_unless};
+use super::entry_rules::EntryRules;
 use super::error::Result;
 use super::record::VersionRecord;
 use super::state::MvccState;
@@ -114,12 +114,11 @@ impl<'a> PreviousValues<'a> {
         &self,
         read: &dyn Read,
         state: &MvccState,
-        version: ClusterVersion,
+        rules: EntryRules,
     ) -> Result<usize> {
         let limit = state.limits.reply_bytes;
         let bytes = self.size(read, limit)?;
-        if bytes > limit && (version.has(Rule::PlainReplyLimit) || self.stored_size(read)? > limit)
-        {
+        if bytes > limit && (rules.limits_plain_replies || self.stored_size(read)? > limit) {
             return Err(ApiError::PreviousValuesTooLarge.into());
         }
         Ok(bytes)

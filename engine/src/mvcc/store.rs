@@ -6,13 +6,14 @@ use std::time::Instant;
 use arc_swap::ArcSwap;
 use varve_types::{
     AlarmResponse, ApiError, ClusterVersion, Command, DeleteRangeResponse, KeyValue,
-    LeaseGrantResponse, PutResponse, Rule, TxnResponse,
+    LeaseGrantResponse, PutResponse, TxnResponse,
 };
 
 use super::check::MvccReport;
 use super::deletion::{DeletionLimits, MaskedBatch, Survey};
 use super::entries::oldest_change;
 use super::entries::put_meta;
+use super::entry_rules::EntryRules;
 use super::error::{MvccError, Result};
 use super::events::{EventCollector, LiveEvents};
 use super::keys::{MEMBER, RESERVED, Revision, numbered};
@@ -293,7 +294,7 @@ impl Store {
             added: CompactBudget::NONE,
             leases: Vec::new(),
             max_bytes: u64::MAX,
-            version: ClusterVersion::NEWEST,
+            rules: EntryRules::newest(),
             as_etcd: false,
             stores_deltas: self.stores_deltas,
             put_bytes: 0,
@@ -412,14 +413,13 @@ impl WriteTxn<'_> {
 
     /// Applies further commands by the rules of `version` instead of the newest ones.
     pub fn follow(&mut self, version: ClusterVersion) {
-        self.writer.as_etcd = version.has(Rule::TxnRangesAsInEtcd);
-        self.writer.version = version;
+        self.writer.rules = EntryRules::of(version);
+        self.writer.as_etcd = self.writer.rules.reads_ranges_as_etcd;
     }
 
-    /// Applies further commands by the rules of an embedded store. Its log records no cluster version,
-    /// so the rules must stay those by which a released record was applied.
+    /// Applies further commands by the rules of an embedded store.
     pub(crate) fn follow_embedded_rules(&mut self) {
-        self.writer.version = ClusterVersion(7);
+        self.writer.rules = EntryRules::embedded();
     }
 
     /// Gives further commands the time at which the leader appended them, in seconds since 1970, instead of
@@ -512,7 +512,7 @@ impl WriteTxn<'_> {
         let max_bytes = if wants_keys { self.max_reply_bytes } else { 0 };
         let mut budget = ReplyBudget::new(&self.writer.state, wants_keys, max_bytes);
         let steps_before = self.writer.counts.steps();
-        let outcome = check_shape(command, self.writer.version)
+        let outcome = check_shape(command, self.writer.rules)
             .map_err(MvccError::from)
             .and_then(|()| self.perform(command, values, &mut budget));
         self.reply_bytes += budget.used;
@@ -549,7 +549,7 @@ impl WriteTxn<'_> {
             Command::DeleteRange(delete) => {
                 let read = &*writer.batch;
                 let state = &writer.state;
-                PreviousValues::of(read, state, command)?.check(read, state, writer.version)?;
+                PreviousValues::of(read, state, command)?.check(read, state, writer.rules)?;
                 let response =
                     writer.delete_range(delete.range(), delete.action, delete.prev_kv, budget)?;
                 CommandResponse::DeleteRange(response)

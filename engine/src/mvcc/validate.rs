@@ -4,13 +4,14 @@
 //! a setting of a member, and all members must apply the same commands. Everything else
 //! is checked again when a command is applied.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
 use varve_types::{
-    ApiError, ClusterVersion, Command, Compare, DeleteRangeRequest, MAX_LEASE_TTL,
-    MAX_LONG_KEY_BYTES, PutRequest, RangeRequest, RequestOp, Rule, TxnRequest, in_order_key,
+    ApiError, Command, Compare, DeleteRangeRequest, MAX_LEASE_TTL, MAX_LONG_KEY_BYTES, PutRequest,
+    RangeRequest, RequestOp, TxnRequest, in_order_key,
 };
 
+use super::entry_rules::EntryRules;
 use super::options::Limits;
 
 pub use varve_types::MAX_KEY_BYTES;
@@ -28,7 +29,7 @@ pub fn validate(command: &Command<'_>, limits: &Limits) -> Result<()> {
     if let Command::Txn(txn) = command {
         check_op_counts(txn, limits.max_txn_ops)?;
     }
-    check_shape(command, ClusterVersion::NEWEST)
+    check_shape(command, EntryRules::newest())
 }
 
 /// Returns whether `command` may put a key of more than [`MAX_KEY_BYTES`].
@@ -48,11 +49,9 @@ pub(crate) fn has_long_key(command: &Command<'_>) -> bool {
 }
 
 /// Does the checks of [`validate`] that do not depend on a member's settings.
-pub(super) fn check_shape(command: &Command<'_>, version: ClusterVersion) -> Result<()> {
+pub(super) fn check_shape(command: &Command<'_>, rules: EntryRules) -> Result<()> {
     match command {
-        _ if !version.has(Rule::LongKeys) && has_long_key(command) => {
-            Err(ApiError::RequestTooLarge)
-        }
+        _ if !rules.allows_long_keys && has_long_key(command) => Err(ApiError::RequestTooLarge),
         Command::Put(put) => check_put(put),
         Command::DeleteRange(delete) => check_key(delete.key),
         Command::Txn(txn) => check_txn(txn),

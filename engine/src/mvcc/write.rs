@@ -6,10 +6,11 @@
 //! entry refers to that stored value, and a long value is not even read. A put reads DEAD only if
 //! the key is not live.
 
-use varve_types::{Action, ApiError, ClusterVersion, KeyValue, NodePut, PutRequest, Rule};
+use varve_types::{Action, ApiError, KeyValue, NodePut, PutRequest};
 
 use super::deletion::{DeletionLimits, MaskedBatch, PackedPeeks, Recount, Survey};
 use super::entries::{complete_if_intact, decode, has_metadata, whole_unless};
+use super::entry_rules::EntryRules;
 use super::error::{MvccError, Result};
 use super::events::EventCollector;
 use super::events::event_of;
@@ -214,8 +215,7 @@ pub(super) struct BatchWriter<'b> {
     pub(super) leases: Vec<LeaseChange>,
     /// The storage quota: maximum logical size of the store, in bytes, after a write that adds data.
     pub(super) max_bytes: u64,
-    /// The cluster version, which selects the rules for commands.
-    pub(super) version: ClusterVersion,
+    pub(super) rules: EntryRules,
     /// Whether a transaction's range reads follow etcd and fail on a negative revision or a reply that would
     /// be truncated ([`View::read_txn_as_etcd`](super::View::read_txn_as_etcd)). False in an embedded store,
     /// because its log cannot record when such a rule changed.
@@ -270,7 +270,7 @@ impl BatchWriter<'_> {
     /// replies depend on the lengths of records.
     fn may_become_delta(&self, value: &[u8]) -> bool {
         self.stores_deltas
-            && self.version.has(Rule::PlainReplyLimit)
+            && self.rules.limits_plain_replies
             && value.len() >= MIN_DELTA_BYTES
             && !looks_random(value)
     }

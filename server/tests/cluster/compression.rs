@@ -1,7 +1,6 @@
 //! Tests that similar values are compressed in stores, logs, peer connections and snapshots.
 
 use std::fs;
-use std::sync::{Arc, Mutex};
 
 use varve_client::Client;
 use varve_engine::random;

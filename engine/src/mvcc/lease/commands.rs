@@ -1,6 +1,6 @@
 //! Grants and revokes leases.
 
-use varve_types::{Action, ApiError, KeyRange, LeaseGrantRequest, LeaseGrantResponse, Rule};
+use varve_types::{Action, ApiError, KeyRange, LeaseGrantRequest, LeaseGrantResponse};
 
 use super::{
     ENDED, LeaseChange, belongs_to_key, check_new, key_from, lease_hash, lease_key, leased_key,
@@ -147,7 +147,7 @@ impl BatchWriter<'_> {
         if belongs_to_key(&*self.batch, id)? {
             return self.end_with_key(id, most);
         }
-        let deletes_all = self.version.has(Rule::AtomicLeaseEnd) && *most > 0;
+        let deletes_all = self.rules.ends_leases_at_once && *most > 0;
         let mut from = Vec::new();
         let more = loop {
             let count = if deletes_all {

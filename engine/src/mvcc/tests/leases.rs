@@ -152,7 +152,7 @@ fn below_cluster_version_8_a_large_lease_is_revoked_in_several_commands() {
 
 #[test]
 fn a_lease_with_long_keys_is_read_in_chunks_and_ends_in_one_revision() {
-    for version in [ClusterVersion::SEVENTH, ClusterVersion::EIGHTH] {
+    for version in [ClusterVersion(7), ClusterVersion(8)] {
         let mut bench = Bench::new();
         bench.version = Some(version);
         grant(&mut bench, 5, 60).unwrap();

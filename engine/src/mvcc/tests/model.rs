@@ -9,6 +9,7 @@ use varve_types::{
     TxnRequest, TxnResponse,
 };
 
+use super::super::entry_rules::EntryRules;
 use super::super::validate::check_shape;
 use super::super::{CommandResponse, Reply};
 
@@ -87,8 +88,8 @@ impl Model {
 
     pub(super) fn apply(&mut self, command: &Command<'_>) -> Reply {
         self.now = self.states.last().cloned().unwrap_or_default();
-        let result = check_shape(command, varve_types::ClusterVersion::NEWEST)
-            .and_then(|()| self.perform(command));
+        let result =
+            check_shape(command, EntryRules::newest()).and_then(|()| self.perform(command));
         assert!(self.fresh.is_empty() || result.is_ok());
         self.end_revision();
         Reply {

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use varve_types::{
-    ApiError, KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, Rule,
-    TxnRequest, TxnResponse,
+    ApiError, KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest,
+    TxnResponse,
 };
 
 use super::rehearsal::check_ranges;
@@ -75,10 +75,10 @@ pub(crate) fn apply(
     writer.check_space(growth)?;
     check(&*writer.batch, &writer.state, txn, &path, writer.as_etcd)?;
     let previous = path.previous_values(txn)?;
-    let reserved = previous.check(&*writer.batch, &writer.state, writer.version)?;
+    let reserved = previous.check(&*writer.batch, &writer.state, writer.rules)?;
     budget.range_bytes = budget.range_bytes.saturating_sub(reserved);
     let mut old = OldRanges::new();
-    if writer.as_etcd && writer.version.has(Rule::RehearsedTxns) {
+    if writer.as_etcd && writer.rules.rehearses_txns {
         let room = writer.state.limits.reply_bytes.saturating_sub(reserved);
         check_ranges(&*writer.batch, &writer.state, txn, &path, room)?;
         budget.range_reads = StepBudget::unbounded();

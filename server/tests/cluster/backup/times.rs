@@ -2,9 +2,7 @@
 
 use varve_types::ClusterVersion;
 
-use super::{
-    FakeClock, Follower, advice_in, await_saved, files, keys_of, passed_second, replace_data, run,
-};
+use super::{FakeClock, Follower, advice_in, await_saved, files, keys_of, passed_second, run};
 use crate::common::{Cluster, wait_for_version, wait_until};
 
 /// Returns a cluster whose leader timestamps the writes.
