@@ -60,7 +60,7 @@ fn a_backup_from_below_cluster_version_4_refuses_a_time_at_which_it_was_not_runn
     let cluster = Cluster::prepare(1, &[]);
     let backup = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/backup-of-version-3");
     std::os::unix::fs::symlink(backup, cluster.path().join("backup")).unwrap();
-    let error = keys_of(&cluster, "backup --at 1799171804").unwrap_err();
+    let error = keys_of(&cluster, "backup --at 2027-01-05T17:56:44Z").unwrap_err();
     for doubt in ["may have a wrong time", "users or roles changed", "--rev"] {
         assert!(error.contains(doubt), "{error}");
     }
