@@ -9,6 +9,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -34,6 +35,8 @@ const MAX_QUEUED_BYTES: usize = 8 * 1024 * 1024;
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 /// Buffer space in bytes for one read from the socket.
 const READ_BYTES: usize = 64 * 1024;
+/// Size in bytes of the parts in which a long output is written, so that its progress shows.
+const UPLOAD_PART_BYTES: usize = 64 << 10;
 /// The error text for a call whose reply channel closed without a result, which happens only when the async
 /// runtime stops.
 const SHUTDOWN: &str = "the client is shutting down";
@@ -193,6 +196,8 @@ struct ConnectionCore {
     work: Notify,
     /// Wakes calls that wait for space in the output buffer.
     room: Notify,
+    /// Counts the further parts of long outputs that the socket has accepted.
+    uploaded_parts: AtomicU64,
 }
 
 impl ConnectionCore {
@@ -287,6 +292,7 @@ impl NodeConnection {
             }),
             work: Notify::new(),
             room: Notify::new(),
+            uploaded_parts: AtomicU64::new(0),
         });
         let reader = ReplyReader {
             shared: Arc::clone(&shared),
@@ -425,7 +431,11 @@ async fn write_queue(shared: Arc<ConnectionCore>, mut socket: impl AsyncWrite + 
         }
         shared.room.notify_waiters();
         let sent = async {
-            socket.write_all(&sending).await?;
+            for (number, part) in sending.chunks(UPLOAD_PART_BYTES).enumerate() {
+                socket.write_all(part).await?;
+                // The first part proves nothing, because the kernel accepts it from a silent server too.
+                (shared.uploaded_parts).fetch_add(u64::from(number > 0), Ordering::Relaxed);
+            }
             // TLS may still buffer the last bytes.
             socket.flush().await
         };
@@ -473,14 +483,7 @@ impl ReplyReader {
             Err(_) => {
                 self.shared.state.lock().queue(&Request::Ping(Empty));
                 self.shared.work.notify_one();
-                let reply_timeout = self.keepalive_timeout;
-                let answer = socket.read_buf(&mut self.input);
-                match tokio::time::timeout(reply_timeout, answer).await {
-                    Ok(read) => read?,
-                    Err(_) => {
-                        return Err(ConnectionError::Silent(self.keepalive_time + reply_timeout));
-                    }
-                }
+                self.await_answer(socket).await?
             }
         };
         if read == 0 {
@@ -488,6 +491,27 @@ impl ReplyReader {
             return Err(ConnectionError::Closed);
         }
         self.dispatch()
+    }
+
+    /// Reads the first bytes after a ping. The ping may be queued behind a long request, so the wait goes on
+    /// while that request is being uploaded.
+    async fn await_answer(
+        &mut self,
+        socket: &mut (impl AsyncRead + Unpin),
+    ) -> Result<usize, ConnectionError> {
+        let uploaded = || self.shared.uploaded_parts.load(Ordering::Relaxed);
+        loop {
+            let before = uploaded();
+            let answer = socket.read_buf(&mut self.input);
+            match tokio::time::timeout(self.keepalive_timeout, answer).await {
+                Ok(read) => return Ok(read?),
+                Err(_) if uploaded() > before => {}
+                Err(_) => {
+                    let silence = self.keepalive_time + self.keepalive_timeout;
+                    return Err(ConnectionError::Silent(silence));
+                }
+            }
+        }
     }
 
     /// Delivers all complete frames while holding the lock once.
@@ -577,4 +601,31 @@ fn deliver(
         drop(reply.send(Ok(earlier)));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+    use varve_types::PutRequest;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_server_is_given_up_only_once_it_stops_reading_a_long_request() {
+        let (near, mut far) = tokio::io::duplex(UPLOAD_PART_BYTES);
+        let endpoint = Endpoint::parse("127.0.0.1:1").unwrap();
+        let config = ClientConfig::default();
+        let connection = Connection::over(tokio::io::split(near), &endpoint, &config);
+        let value = vec![0; 40 * UPLOAD_PART_BYTES];
+        connection.tell(&Request::Put(PutRequest::new(b"k", &value)));
+        for _ in 0..30 {
+            sleep(Duration::from_secs(1)).await;
+            far.read_exact(&mut vec![0; UPLOAD_PART_BYTES])
+                .await
+                .unwrap();
+        }
+        assert!(connection.is_open());
+        sleep(3 * config.keepalive_timeout).await;
+        assert!(!connection.is_open());
+    }
 }

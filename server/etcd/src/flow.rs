@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 use varve::service::Service;
 
-use crate::tuning::MIN_TURN_WAIT;
+use crate::tuning::{MIN_TURN_WAIT, UPLOAD_SILENCE};
 
 /// The bytes that a client may send ahead on one call. A longer write is *long*.
 pub(crate) const CALL_WINDOW_BYTES: u32 = 256 << 10;
@@ -38,21 +38,10 @@ pub(crate) struct LongWrites {
     uploads: Mutex<UploadClock>,
 }
 
-/// Measures the time in which at least one long write in progress was still arriving.
-#[derive(Default)]
+/// Measures the time in which bytes of the long writes in progress were arriving.
 struct UploadClock {
-    /// The number of writes that are arriving, and since when there has been one.
-    running: Option<(usize, Instant)>,
-    earlier: Duration,
-}
-
-impl UploadClock {
-    fn read(&self) -> Duration {
-        self.earlier
-            + self
-                .running
-                .map_or(Duration::ZERO, |(_, since)| since.elapsed())
-    }
+    total: Duration,
+    last_arrival: Instant,
 }
 
 impl LongWrites {
@@ -66,7 +55,10 @@ impl LongWrites {
             most_bytes,
             paused: AtomicU32::new(0),
             fitted: AtomicU32::new(0),
-            uploads: Mutex::default(),
+            uploads: Mutex::new(UploadClock {
+                total: Duration::ZERO,
+                last_arrival: Instant::now(),
+            }),
         })
     }
 
@@ -87,9 +79,9 @@ impl LongWrites {
         let bytes = length.min(self.most_bytes) as u32;
         let mut turn = pin!(Arc::clone(&self.running).acquire_many_owned(bytes));
         let began = Instant::now();
-        let uploaded_before = self.uploads.lock().read();
+        let uploaded_before = self.uploads.lock().total;
         loop {
-            let excused = self.uploads.lock().read() - uploaded_before;
+            let excused = self.uploads.lock().total - uploaded_before;
             let left = (limit + excused).checked_sub(began.elapsed())?;
             if let Ok(permit) = timeout(left.max(MIN_TURN_WAIT), &mut turn).await {
                 return permit.ok();
@@ -97,12 +89,17 @@ impl LongWrites {
         }
     }
 
-    /// Counts a write in progress as arriving, until the returned value is dropped.
-    pub(crate) fn upload(self: &Arc<Self>) -> Upload {
+    /// Notes that a write in progress has got the bytes for which it began to wait at `awaited`.
+    pub(crate) fn note_arrival(&self, awaited: Instant) {
         let mut clock = self.uploads.lock();
-        let (count, _) = clock.running.get_or_insert_with(|| (0, Instant::now()));
-        *count += 1;
-        Upload(Arc::clone(self))
+        let waited = awaited.max(clock.last_arrival).elapsed();
+        clock.total += waited;
+        clock.last_arrival = Instant::now();
+    }
+
+    /// Returns whether no write in progress has got a byte for [`UPLOAD_SILENCE`].
+    pub(crate) fn is_silent(&self) -> bool {
+        self.uploads.lock().last_arrival.elapsed() >= UPLOAD_SILENCE
     }
 
     /// Gives the connection the window that it needs now.
@@ -117,22 +114,6 @@ impl LongWrites {
             // HTTP/2 allows no larger window.
             connection.set_target_window_size(window.min(i32::MAX as u32));
         }
-    }
-}
-
-/// A long write whose bytes are arriving.
-pub(crate) struct Upload(Arc<LongWrites>);
-
-impl Drop for Upload {
-    fn drop(&mut self) {
-        let mut clock = self.0.uploads.lock();
-        clock.running = match clock.running {
-            Some((count @ 2.., since)) => Some((count - 1, since)),
-            _ => {
-                clock.earlier = clock.read();
-                None
-            }
-        };
     }
 }
 
@@ -164,10 +145,12 @@ mod tests {
         let limit = Duration::from_secs(7);
         let _never_answered = writes.turn(10, limit).await.unwrap();
         let began = Instant::now();
-        let upload = writes.upload();
         let slow_link = async {
-            sleep(Duration::from_secs(30)).await;
-            drop(upload);
+            for _ in 0..30 {
+                let awaited = Instant::now();
+                sleep(Duration::from_secs(1)).await;
+                writes.note_arrival(awaited);
+            }
         };
         let (turn, ()) = tokio::join!(writes.turn(1, limit), slow_link);
         assert!(turn.is_none());

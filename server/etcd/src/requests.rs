@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use h2::RecvStream;
 use http::HeaderValue;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use varve::api::{Failure, code};
 use varve::memory::Charge;
 use varve::metrics::{Method, add};
@@ -22,7 +22,7 @@ use varve_types::ApiError;
 use crate::context::CallContext;
 use crate::flow::{CALL_WINDOW_BYTES, LongWrites};
 use crate::replies::{PREFIX_BYTES, gone};
-use crate::tuning::MESSAGE_STALL_TIMEOUT;
+use crate::tuning::{MESSAGE_STALL_TIMEOUT, UPLOAD_SILENCE};
 
 /// Bytes by which the gRPC message size limit exceeds `--max-request-bytes`. A slightly oversized request
 /// thus reaches its handler and gets etcd's error, not gRPC's.
@@ -143,13 +143,10 @@ impl CallReceiver {
             return Err(Failure::new(code::RESOURCE_EXHAUSTED, text));
         }
         let is_write = matches!(self.method, Some(Method::Put | Method::Txn));
-        let mut bytes = if is_write && length > CALL_WINDOW_BYTES as usize {
+        if is_write && length > CALL_WINDOW_BYTES as usize {
             Box::pin(self.await_turn(length)).await?;
-            let _upload = self.long_writes.upload();
-            self.take(length).await?
-        } else {
-            self.take(length).await?
-        };
+        }
+        let mut bytes = self.take(length).await?;
         if is_compressed {
             bytes = self.inflate(&bytes, most)?;
         }
@@ -204,20 +201,33 @@ impl CallReceiver {
         }
         let mut joined = Vec::new();
         while joined.len() < count {
-            match Box::pin(timeout(MESSAGE_STALL_TIMEOUT, self.fill())).await {
-                Ok(Ok(true)) => {}
-                Ok(Ok(false)) => return Err(self.malformed("the message is incomplete")),
-                Ok(Err(failure)) => return Err(failure),
-                Err(_) if self.service.memory.is_scarce() => {
-                    return Err(ApiError::TooManyRequests.into());
-                }
-                Err(_) => continue,
-            }
+            Box::pin(self.await_more()).await?;
             let part = self.unread.len().min(count - joined.len());
             self.cover(joined.len() + part)?;
             joined.extend_from_slice(&self.unread.split_to(part));
         }
         Ok(joined.into())
+    }
+
+    /// Waits for the next bytes of a message. A long write gives up its turn if its connection's uploads
+    /// are silent. Fails if the bytes are overdue while memory is scarce.
+    async fn await_more(&mut self) -> Result<(), Failure> {
+        let awaited = Instant::now();
+        loop {
+            match timeout(UPLOAD_SILENCE, self.fill()).await {
+                Ok(Ok(true)) => break,
+                Ok(Ok(false)) => return Err(self.malformed("the message is incomplete")),
+                Ok(Err(failure)) => return Err(failure),
+                Err(_) => drop(self.turn.take_if(|_| self.long_writes.is_silent())),
+            }
+            if awaited.elapsed() >= MESSAGE_STALL_TIMEOUT && self.service.memory.is_scarce() {
+                return Err(ApiError::TooManyRequests.into());
+            }
+        }
+        if self.turn.is_some() {
+            self.long_writes.note_arrival(awaited);
+        }
+        Ok(())
     }
 
     /// Waits for unread bytes. Returns false once the client has closed its half of the call.

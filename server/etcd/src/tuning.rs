@@ -6,6 +6,10 @@ use std::time::Duration;
 /// because a slow link may be busy with the client's other calls.
 pub(crate) const MESSAGE_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Time without a byte of any of a connection's long writes in progress, after which they give up their turn.
+/// A proxy may carry the calls of stalled clients and of others over one connection.
+pub(crate) const UPLOAD_SILENCE: Duration = Duration::from_secs(2);
+
 /// The shortest interval at which a paused write checks whether it has waited for too long.
 pub(crate) const MIN_TURN_WAIT: Duration = Duration::from_millis(100);
 

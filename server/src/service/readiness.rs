@@ -81,7 +81,7 @@ impl Service {
 
     /// Like [`Service::refusal`], for a request that may have begun before the member stopped accepting
     /// requests.
-    pub(super) fn refusal_of(
+    pub(crate) fn refusal_of(
         &self,
         opcode: u8,
         body: &[u8],

@@ -40,13 +40,13 @@ impl Guarded {
     }
 
     /// Returns a view as [`Guarded::newest_view`]. Fails if the client may not read it, or if this member
-    /// serves no data.
+    /// serves no data. The request must have been admitted, so a stopping member still serves it.
     pub(crate) async fn read(
         &self,
         serializable: bool,
         needs: &Needs<'_>,
     ) -> Result<ReadView, WireError> {
-        if let Some(refusal) = self.refusal(opcode::RANGE, &[u8::from(serializable)]) {
+        if let Some(refusal) = self.refusal_of(opcode::RANGE, &[u8::from(serializable)], false) {
             return Err(refusal);
         }
         let read = self.newest_view(serializable).await?;

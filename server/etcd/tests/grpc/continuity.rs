@@ -8,8 +8,8 @@ use tokio::time::sleep;
 use varve_etcd_api::{LockRequest, PutRequest, RangeResponse, RangeStreamResponse, WatchResponse};
 
 use crate::client::{Call, Grpc, everything, framed, node};
-use crate::common::Cluster;
-use crate::common::http::{Answer, begin, begin_with};
+use crate::common::http::{Answer, begin, begin_with, send};
+use crate::common::{Cluster, get};
 use crate::watch::create;
 
 const LOCK: &str = "v3lockpb.Lock/Lock";
@@ -52,6 +52,10 @@ impl SlowPut {
         let mut call = grpc.open("KV/Put");
         call.send_bytes(&first, false);
         Self { call, rest }
+    }
+
+    fn send_byte(&mut self) {
+        self.call.send_bytes(&[self.rest.remove(0)], false);
     }
 
     async fn finish(mut self) {
@@ -197,9 +201,68 @@ async fn a_long_put_outlasts_the_request_timeout_while_earlier_ones_are_arriving
         "--heartbeat-interval=10",
     ];
     let (_cluster, grpc) = node(&flags).await;
-    let puts = [(); 3].map(|()| SlowPut::begin(&grpc));
-    sleep(Duration::from_secs(6)).await;
+    let mut puts = [(); 3].map(|()| SlowPut::begin(&grpc));
+    for _ in 0..30 {
+        puts[0].send_byte();
+        sleep(Duration::from_millis(200)).await;
+    }
     futures_util::future::join_all(puts.map(SlowPut::finish)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn uploads_that_never_end_do_not_block_a_later_long_put() {
+    let (_cluster, grpc) = node(&["--client-memory-mib=32", PATIENT]).await;
+    let _stalled = [(); 2].map(|()| SlowPut::begin(&grpc));
+    grpc.put("short", "1").await.unwrap();
+    SlowPut::begin(&grpc).finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_member_finishes_uploads_over_v2_and_the_binary_protocol() {
+    let (mut cluster, _) = node(&[PATIENT]).await;
+    let member = &cluster.members[0];
+    let connect = || std::net::TcpStream::connect(member.endpoint()).unwrap();
+    let mut over_v2 = connect();
+    let head = "PUT /v2/keys/a HTTP/1.1\r\nHost: test\r\nContent-Length: 7\r\n\
+        Content-Type: application/x-www-form-urlencoded\r\n\r\n";
+    write!(over_v2, "{head}value=").unwrap();
+    let mut frame = Vec::new();
+    let put = varve_types::PutRequest::new(b"binary", b"value");
+    varve_protocol::Request::Put(put).encode_frame(&mut frame, 1);
+    let (first, last) = frame.split_at(frame.len() - 1);
+    let mut binary = connect();
+    binary.write_all(first).unwrap();
+    // Connections are accepted in order, so the member knows the others after this reply.
+    assert_eq!(
+        send(member.client_port, "PUT", "/v2/keys/b", "").status,
+        201
+    );
+
+    begin_stop(&cluster).await;
+    over_v2.write_all(b"1").unwrap();
+    assert_eq!(Answer::after(over_v2).status, 201);
+    binary.write_all(last).unwrap();
+    assert!(cluster.members[0].ended().success());
+    cluster.spawn(0);
+    cluster.wait_healthy();
+    assert_eq!(
+        get(&cluster.client(), "binary").await.as_deref(),
+        Some("value")
+    );
+}
+
+#[test]
+fn a_stopping_member_waits_for_no_client_that_has_not_begun_a_request() {
+    let mut cluster = Cluster::start(1, &[PATIENT]);
+    let member = &mut cluster.members[0];
+    let mut half_head = std::net::TcpStream::connect(member.endpoint()).unwrap();
+    half_head.write_all(b"GET /hea").unwrap();
+    let handshake = "Host: test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==";
+    let socket = begin_with(member.client_port, handshake, ("GET", "/v3/kv/put"), "");
+    let socket = Answer::after(socket);
+    assert_eq!(socket.status, 101);
+    assert!(member.signal("TERM").success());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -71,6 +71,7 @@ impl Connection {
                 Ok(Step::Frame(frame, length)) => {
                     (self.calls).received(&self.service.metrics, frame.header.opcode);
                     self.take_request(&frame, &mut batches, false);
+                    self.began_frame_in_time = false;
                     start += length;
                 }
                 Ok(Step::TooLarge(header, length)) => {

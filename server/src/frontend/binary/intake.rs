@@ -40,7 +40,8 @@ impl Connection {
             Err(error) => return self.refuse_malformed(RequestTag::of(header), &error),
         };
         let taken = if is_batched(header.opcode) {
-            let refusal = service.refusal(header.opcode, frame.body);
+            let is_too_late = service.is_draining() && !self.began_frame_in_time;
+            let refusal = service.refusal_of(header.opcode, frame.body, is_too_late);
             let allowed = service.check_now(&|check| request.needs(check));
             // A request queues behind earlier deferred ones, so that writes keep their order and a
             // watch is created before it is canceled.

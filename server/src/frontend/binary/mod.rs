@@ -40,6 +40,8 @@ use std::io;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
+use tokio::io::{AsyncWriteExt, copy, sink};
+
 use self::budget::PollBudget;
 use self::inbox::Delivery;
 pub use self::inbox::Inbox;
@@ -70,15 +72,29 @@ impl Connection {
             ended = poll_fn(|context| self.poll(context)) => return ended,
             _ = finishing.wait_for(|has_begun| *has_begun) => {}
         }
-        let mut finishing = Some(finishing);
-        poll_fn(|context| {
-            let polled = self.poll(context);
-            // Unsent events are no reason to wait, because their watches resume at another member.
-            finishing
-                .take_if(|_| self.is_answered() && (self.out.is_sent() || self.watches.is_some()));
-            polled
-        })
-        .await
+        self.began_frame_in_time = self.input.filled > 0;
+        let ended = poll_fn(|context| match self.poll(context) {
+            Poll::Pending if self.has_finished_calls() => Poll::Ready(None),
+            polled => polled.map(Some),
+        });
+        if let Some(ended) = ended.await {
+            return ended;
+        }
+        if self.tasks.has_had_snapshot {
+            // Wait until the client closes. The end of the snapshot may still be in the kernel, and the
+            // client's next credit would reset a closed connection.
+            self.stream.shutdown().await?;
+            return copy(&mut self.stream, &mut sink()).await.map(drop);
+        }
+        drop(finishing);
+        poll_fn(|context| self.poll(context)).await
+    }
+
+    /// Returns whether a stopping member need not wait for this connection. Unsent events are no reason
+    /// to wait, because their watches resume at another member.
+    fn has_finished_calls(&self) -> bool {
+        let is_uploading = self.began_frame_in_time && self.input.filled > 0;
+        !is_uploading && self.is_answered() && (self.out.is_sent() || self.watches.is_some())
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {

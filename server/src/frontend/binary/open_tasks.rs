@@ -26,6 +26,7 @@ pub(super) struct Tasks {
     /// The request id of the snapshot being streamed to the client. A connection may have only one, because a
     /// snapshot keeps old pages from being freed.
     pub(super) snapshot: Option<u64>,
+    pub(super) has_had_snapshot: bool,
     /// The semaphore that limits a connection's tasks to one large reply at a time. Its permit is held until
     /// the client has read that reply.
     pub(super) turn: Arc<Semaphore>,
@@ -46,6 +47,7 @@ impl Default for Tasks {
             waiting: HashMap::new(),
             login: None,
             snapshot: None,
+            has_had_snapshot: false,
             turn: Arc::new(Semaphore::new(1)),
             unread: None,
         }
@@ -130,6 +132,7 @@ impl Tasks {
             return refuse(format!("request id {id} is in use"));
         }
         *only = Some(id);
+        self.has_had_snapshot |= self.snapshot.is_some();
         let (credit, receiver) = watch::channel(0);
         let gives_up = gate.gives_up.clone();
         self.waiting.insert(id, WaitControls { credit, gives_up });

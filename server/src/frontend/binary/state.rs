@@ -54,6 +54,8 @@ pub struct Connection {
     pub(super) log_limit: Arc<LogLimit>,
     /// A slow request whose reply is not sent yet.
     pub(super) slow: Option<Box<SlowRequest>>,
+    /// Whether the first frame in the input began to arrive before the member stopped accepting requests.
+    pub(super) began_frame_in_time: bool,
     /// The client has closed its side.
     pub(super) ended: bool,
     /// Whether the connection had a fatal error. It closes once its remaining output is sent.
@@ -94,6 +96,7 @@ impl Connection {
             calls: Calls::default(),
             log_limit,
             slow: None,
+            began_frame_in_time: false,
             ended: false,
             failed: false,
         }

@@ -182,14 +182,14 @@ async fn serve_site(site: &Site, stream: Stream, port: Port) {
     };
     let stream = Observed::new(stream, service.map(|it| Stall::new(&it.memory)));
     let successor = Successor::default();
-    let is_waiting = AtomicBool::new(false);
+    let has_finite_request = AtomicBool::new(false);
     let answer = service_fn(|mut request: Request<hyper::body::Incoming>| {
         if request.headers().contains_key(UPGRADE) {
             request.extensions_mut().insert(successor.clone());
         }
         let uri = request.uri();
         let waits = waits(uri);
-        is_waiting.store(waits, Ordering::Relaxed);
+        has_finite_request.store(!waits, Ordering::Relaxed);
         let writes = v3::writes(uri) || v2::has(uri.path()) && !request.method().is_safe();
         stream.end_with_client(waits || writes);
         let stream = &stream;
@@ -228,10 +228,10 @@ async fn serve_site(site: &Site, stream: Stream, port: Port) {
             ended = &mut connection => return ended,
             () = is_stopping => {}
         }
-        // The connection closes after the current reply. The member waits for that, unless the
-        // request may never finish.
+        // The connection closes after the current reply. The member waits for that, unless no
+        // request has arrived, or it may never finish.
         connection.as_mut().graceful_shutdown();
-        finishing.take_if(|_| is_waiting.load(Ordering::Relaxed));
+        finishing.take_if(|_| !has_finite_request.load(Ordering::Relaxed));
         connection.await
     };
     let ended = tokio::select! {

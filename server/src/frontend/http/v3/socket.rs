@@ -1,6 +1,7 @@
 //! Calls over WebSockets. A WebSocket is one call: the client's messages are its requests, and each
 //! line of its reply is a message.
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
@@ -106,11 +107,11 @@ async fn serve(caller: Caller<'_>, path: &str, connection: Upgraded) {
     // client first.
     let _presence = is_endless.then(|| service.leaving());
     let is_finite = !is_endless && !matches!(method, Some(Method::Lock | Method::Campaign));
-    let _finishing = is_finite.then(|| service.finishing());
     let socket = WebSocket::new(service, connection, request_limit(service));
     let (sender, messages) = mpsc::channel(WAITING_MESSAGES);
     let ended = tokio::select! {
         ended = answer(&socket, caller, path, messages) => ended,
+        never = delay_stop(service, &socket), if is_finite => match never {},
         interruption = receive(&socket, service, method, sender) => Err(interruption),
         // Close the stream when this member leaves, so that the client resumes at another member.
         failure = api::member_left(service), if is_endless => {
@@ -128,6 +129,14 @@ async fn serve(caller: Caller<'_>, path: &str, connection: Upgraded) {
         Err(Interruption::Failed(error, code)) => (Some(failure::body(&error).into()), code),
     };
     socket.close(last, code).await;
+}
+
+/// Keeps a stopping member running until this future is dropped, if the client has begun its request.
+async fn delay_stop(service: &Service, socket: &WebSocket) -> Infallible {
+    let mut finishing = service.finishing();
+    let _ = finishing.wait_for(|has_begun| *has_begun).await;
+    let _kept = socket.has_input_begun().then_some(finishing);
+    pending().await
 }
 
 fn is_stream(method: Option<Method>) -> bool {

@@ -70,6 +70,10 @@ impl<R> Metered<R> {
         self.refusal
     }
 
+    pub(super) fn has_begun(&self) -> bool {
+        self.arrived > 0
+    }
+
     pub(super) fn end_message(&mut self) {
         self.unfinished = 0;
     }

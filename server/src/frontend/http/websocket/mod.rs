@@ -81,6 +81,11 @@ impl WebSocket {
         Ok(message)
     }
 
+    /// Returns whether the client has sent any byte since the handshake.
+    pub(super) fn has_input_begun(&self) -> bool {
+        self.frames.lock().get_ref().reader().has_begun()
+    }
+
     /// Returns whether the client has closed the WebSocket.
     pub(super) fn has_input_ended(&self) -> bool {
         self.has_input_ended.load(Ordering::Relaxed)
