@@ -145,6 +145,8 @@ fn document(text: &str) -> Result<BTreeMap<String, Value>, ConfigFileError> {
             max_total_scalar_bytes: MAX_TEXT_BYTES,
             max_recorded_anchor_events: 2 * MAX_VALUES,
             max_recorded_anchor_bytes: MAX_TEXT_BYTES,
+            // One anchor may have many aliases, because the limits above bound their cost.
+            enforce_alias_anchor_ratio: false,
         },
         duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins,
         // The lines around an error may have a password.

@@ -55,6 +55,7 @@ use varve_migrate::location::{self, LocationError};
 use varve_protocol::EtcdVersion;
 use varve_raft::InitialCluster;
 
+use crate::memory::{fitting_connections, fitting_watches, memory_bytes};
 pub use crate::telemetry::logging::LogLevel;
 
 /// The result of parsing the command line.
@@ -210,6 +211,17 @@ fn data_dir(config: &Config, given: &[&str]) -> Result<PathBuf, LocationError> {
     location::find(configured.unwrap_or(&config.called.data_dir(&config.name)))
 }
 
+/// Lowers the default limits of watches and connections on a machine with little memory.
+fn fit_defaults_to_memory(config: &mut Config, given: &[&str]) {
+    let memory = memory_bytes();
+    if !given.contains(&"max-watches") {
+        config.max_watches = config.max_watches.min(fitting_watches(memory));
+    }
+    if !given.contains(&"max-connections") {
+        config.max_connections = config.max_connections.min(fitting_connections(memory));
+    }
+}
+
 /// Sets defaults that depend on other settings.
 fn finish(config: &mut Config, given: &[&str]) -> Result<(), DefaultsError> {
     config.data_dir = data_dir(config, given)?;
@@ -222,6 +234,7 @@ fn finish(config: &mut Config, given: &[&str]) -> Result<(), DefaultsError> {
         ));
         config.max_request_bytes = validate::MAX_REQUEST_BYTES;
     }
+    fit_defaults_to_memory(config, given);
     if config.called == Called::Etcd && given.contains(&"logger") && !given.contains(&"log-format")
     {
         config.log.is_json = config.is_zap;

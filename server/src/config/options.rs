@@ -314,7 +314,8 @@ settings! {
         "Maximum number of operations permitted in a transaction.";
     Limits "max-connections" = "10000" => max_connections: positive,
         "Maximum number of open client connections. At the limit, the node closes the oldest one\n\
-         that uses HTTP or has sent no request yet. If there is none, it closes the new one.";
+         that uses HTTP or has sent no request yet. If there is none, it closes the new one.\n\
+         The default is at most 4 for each MiB of the machine's or container's memory.";
     Limits "grpc-keepalive-interval" = "1m" => keepalive_interval: duration,
         "Idle time before the node sends TCP keepalive probes to a client. 0 to disable.";
     Limits "grpc-keepalive-timeout" = "1m" => keepalive_timeout: duration,
@@ -324,7 +325,8 @@ settings! {
          --client-memory-mib also limits this number.";
     Limits "max-watches" = "250000" => max_watches: positive,
         "Maximum number of open watches on this member. Additional watches are rejected. Each full\n\
-         KiB of a watch's keys counts as one more watch.";
+         KiB of a watch's keys counts as one more watch. The default is at most 128 for each MiB of\n\
+         the machine's or container's memory.";
     Limits "client-memory-mib" = "0",
         "Total memory (in MiB) for client requests and replies, in addition to 64 KiB per connection\n\
          (128 KiB with TLS). 0 means a quarter of the machine's or container's memory.",

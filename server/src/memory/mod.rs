@@ -41,6 +41,12 @@ const ASSUMED_BYTES: usize = 1 << 30;
 /// The share of the machine's memory (one part in this many) that each queue or cache of the Raft layer may
 /// use.
 const REPLICA_DIVISOR: usize = 16;
+/// Bytes of the machine's memory for each watch that `--max-watches` allows by default. A watch takes
+/// up to 2 KiB with its keys, so all watches take at most a quarter of the memory.
+const MEMORY_PER_WATCH: usize = 8 << 10;
+/// Bytes of the machine's memory for each connection that `--max-connections` allows by default. A
+/// connection takes up to 128 KiB outside the budget, such as for the head of an HTTP request.
+const MEMORY_PER_CONNECTION: usize = 256 << 10;
 /// Bytes of the client memory budget needed for each expensive read, such as a large range scan. The budget
 /// divided by this is the number that may run at once, up to a fixed cap.
 const LONG_READ_BYTES: usize = 256 << 20;
@@ -147,6 +153,16 @@ fn known(memory_bytes: usize) -> usize {
 /// Several requests of `request_bytes` always fit.
 pub(crate) fn replica_bytes(memory_bytes: usize, request_bytes: usize) -> usize {
     (known(memory_bytes) / REPLICA_DIVISOR).max(4 * request_bytes.max(2 << 20))
+}
+
+/// Returns how many watches fit on a machine with `memory_bytes`.
+pub(crate) fn fitting_watches(memory_bytes: usize) -> u32 {
+    u32::try_from(known(memory_bytes) / MEMORY_PER_WATCH).unwrap_or(u32::MAX)
+}
+
+/// Returns how many client connections fit on a machine with `memory_bytes`.
+pub(crate) fn fitting_connections(memory_bytes: usize) -> u32 {
+    u32::try_from(known(memory_bytes) / MEMORY_PER_CONNECTION).unwrap_or(u32::MAX)
 }
 
 /// The part of the budget that one connection has reserved. Dropping the share releases it.

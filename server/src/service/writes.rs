@@ -418,11 +418,12 @@ impl Service {
         }
     }
 
-    /// Returns the refusal of a request whose reply would take too much memory.
+    /// Returns the refusal of a request whose reply or sort would take too much memory.
     fn reply_too_large(&self) -> WireError {
         add(&self.metrics.memory_refusals, 1);
         let text = format!(
-            "{}: its reply takes over {} KiB, a quarter of --client-memory-mib",
+            "{}: its reply or the data that it sorts takes over {} KiB, a quarter of \
+             --client-memory-mib",
             ApiError::RequestTooLarge,
             self.memory.reply_bytes >> 10
         );

@@ -419,6 +419,25 @@ impl Cluster {
         self.spawn_with(index, command);
     }
 
+    /// Starts a member that sees a machine with `mib` MiB of memory. Returns false if the system
+    /// forbids the mount namespace for that.
+    #[must_use]
+    pub fn spawn_with_memory(&mut self, index: usize, mib: usize) -> bool {
+        let meminfo = self.path().join("meminfo");
+        std::fs::write(&meminfo, format!("MemTotal: {} kB\n", mib << 10)).unwrap();
+        let path = meminfo.display();
+        let script = format!("mount --bind '{path}' /proc/meminfo && exec \"$0\" \"$@\"");
+        let shell = ["--map-root-user", "--mount", "sh", "-c", &script];
+        let trial = Command::new("unshare").args(shell).arg("true").status();
+        if !trial.is_ok_and(|status| status.success()) {
+            return false;
+        }
+        let mut command = NodeProcess::command("unshare");
+        command.args(shell).arg(NODE);
+        self.spawn_with(index, command);
+        true
+    }
+
     /// Starts a member whose log goes to a pipe, and returns the reading end.
     pub fn spawn_with_pipe(&mut self, index: usize) -> ChildStderr {
         let mut child = command(self.directory.path())

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 
+use varve::config;
 use varve_types::{Access, AuthChange, Permission};
 
 use crate::common::http::send;
@@ -25,6 +26,29 @@ fn each_request_of_a_json_stream_is_answered_or_the_stream_is_refused() {
         let (status, reply) = post(member, path, body);
         assert!(status != 200 && reply.contains("column"), "{body}: {reply}");
     }
+}
+
+#[test]
+fn text_after_the_last_request_of_a_json_stream_is_ignored() {
+    let cluster = Cluster::start(1, &[]);
+    let member = &cluster.members[0];
+    for tail in ["}", " }\n", " // a {comment}", "&a={b}", ","] {
+        let body = format!(r#"{{"ID":1}} {{"ID":2}}{tail}"#);
+        let (status, replies) = post(member, "lease/keepalive", &body);
+        assert_eq!((status, replies.lines().count()), (200, 2), "{body}");
+    }
+    for body in ["text", "{}\n {b}"] {
+        assert_ne!(post(member, "lease/keepalive", body).0, 200, "{body}");
+    }
+}
+
+#[test]
+fn a_config_file_may_have_many_aliases_of_one_anchor() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = format!("name: &n one\nlabels:\n{}", "- *n\n".repeat(200));
+    std::fs::write(file.path(), text).unwrap();
+    let arguments = [format!("--config-file={}", file.path().display())];
+    config::load(&arguments, std::iter::empty()).unwrap();
 }
 
 #[test]

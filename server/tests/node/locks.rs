@@ -273,6 +273,29 @@ async fn waiting_lock_and_observe_requests_can_be_cancelled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lock_waiter_is_refused_until_there_is_client_memory_for_it() {
+    // Waiters may take 768 KiB, at 5 KiB each.
+    const FITTING: u64 = 153;
+    let cluster = Cluster::start(1, &["--client-memory-mib=2"]);
+    let client = cluster.client();
+    let mut raw = connect(&cluster).await;
+    locked(&mut raw, "job", 0).await.unwrap();
+    for id in 1..=FITTING {
+        raw.queue(id, &lock_request("job", 0));
+    }
+    raw.flush().await.unwrap();
+    queue_has(&client, "job", 1 + FITTING as usize).await;
+    let mut other = connect(&cluster).await;
+    let refusal = locked(&mut other, "free", 0).await.unwrap_err();
+    assert_eq!(refusal.api(), Some(ApiError::TooManyRequests));
+    put(&client, "key", "value").await.unwrap();
+
+    raw.queue(0, &Request::WaitCancel(WaitCancelRequest { request: 1 }));
+    assert_eq!(next::<LockResponse>(&mut raw).await.0, 1);
+    locked(&mut other, "free", 0).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn invalid_lock_and_election_requests_are_rejected() {
     let cluster = Cluster::start(1, &[]);
     let client = cluster.client();

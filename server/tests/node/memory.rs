@@ -186,6 +186,14 @@ async fn a_reply_that_exceeds_memory_is_refused_before_anything_is_read_or_delet
     for text in texts {
         assert!(text.contains("a quarter of --client-memory-mib"), "{text}");
     }
+    let sorted = RangeRequest {
+        sort_target: SortTarget::Value,
+        sort_order: SortOrder::Ascend,
+        keys_only: true,
+        ..all
+    };
+    let refusal = client.txn(txn(RequestOp::Range(sorted))).await.unwrap_err();
+    assert!(refusal.to_string().contains("that it sorts"), "{refusal}");
     let listing = http::send(port, "GET", "/v2/keys/d?recursive=true", "").text();
     assert!(listing.contains("request is too large"), "{listing}");
     // Three values fit, and all six are still there.
@@ -379,5 +387,39 @@ fn a_node_locks_its_store_in_memory_only_if_it_is_asked_to() {
         let is_locked = member.process_status("VmLck:") > 0;
         let is_refused = member.log().contains("continuing without the lock");
         assert_eq!(is_locked || is_refused, is_asked);
+    }
+}
+
+#[test]
+fn the_limits_of_watches_and_connections_shrink_with_the_memory_unless_they_are_given() {
+    let given = ["--max-watches=9000", "--max-connections=270"];
+    for (flags, watches, connections) in [(&[][..], 8192, 256), (&given, 9000, 270)] {
+        let mut node = Cluster::prepare(1, flags);
+        if !node.spawn_with_memory(0, 64) {
+            eprintln!("skipped: cannot create a mount namespace");
+            return;
+        }
+        node.wait_healthy();
+        let member = &node.members[0];
+        // Each of these watches counts as a thousand.
+        let key = vec![b'k'; 999 << 10];
+        let watch = Request::Watch(WatchRequest {
+            key: &key,
+            ..WatchRequest::default()
+        });
+        let mut stream = send(&node, 1, &[]).remove(0);
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        let mut reply = [0; 1024];
+        let mut length = 0;
+        for id in 0..=watches / 1000 {
+            stream.write_all(&frame(id + 1, &watch)).unwrap();
+            length = stream.read(&mut reply).unwrap();
+        }
+        let last = String::from_utf8_lossy(&reply[..length]);
+        assert!(last.contains(&format!("max-watches={watches}")), "{last}");
+
+        let _unfinished = send(&node, 280, b"GET /version HTTP/1.1\r\nX: y");
+        member.wait_for_log(&format!("{connections} connections of clients"));
+        assert!(member.get("/health").0.contains(" 200 "));
     }
 }

@@ -4,6 +4,7 @@
 //! Invariants:
 //! - A change is carried out even if the client disconnects. A request that waits for other clients
 //!   is canceled with its connection, and then leaves no key behind.
+//! - A request that waits for other clients reserves its memory before its task starts.
 //! - Each request gets exactly one last reply, even if it is cancelled while it succeeds.
 //! - A connection's tasks build one large reply at a time. The next one is built once the client
 //!   has read the previous one.
@@ -30,6 +31,13 @@ use crate::service::{Gate, Guarded, SnapshotPart};
 use crate::telemetry::metrics::{Call, Method, add};
 use crate::telemetry::slow_log::Subject;
 
+/// Estimated memory in bytes of a request that waits for a lock or a leader, without its name.
+const WAITER_BYTES: usize = 5 << 10;
+/// Estimated number of copies that such a request keeps of its name.
+const NAME_COPIES: usize = 4;
+/// Bytes of such a request that may be its name. The rest is a value, which is freed before the wait.
+const NAME_BYTES: usize = 16 << 10;
+
 /// A request that runs in a separate task.
 struct RequestTask {
     request: RequestTag,
@@ -41,8 +49,10 @@ struct RequestTask {
 }
 
 impl Connection {
-    /// Starts the task of a request. Fails if the connection has too many of its kind.
+    /// Starts the task of a request. Fails if the connection has too many of its kind, or if the
+    /// node has no memory for it to wait.
     pub(super) fn start_task(&mut self, request: RequestTag, body: &[u8]) -> Result<(), WireError> {
+        let reservation = self.reserve_for_wait(request, body)?;
         let gate = Gate::new(self.service.clone());
         let credit = self.tasks.add(request, &gate)?;
         let load = if credit.is_some() && request.opcode != opcode::AUTHENTICATE {
@@ -59,8 +69,26 @@ impl Connection {
             turn: Arc::clone(&self.tasks.turn),
             credit,
         };
-        tokio::spawn(task.run(body.to_vec(), load));
+        tokio::spawn(task.run(body.to_vec(), load, reservation));
         Ok(())
+    }
+
+    /// Reserves client memory for a request that may wait for a lock or a leader. Returns `None` for
+    /// other requests. Fails if long-lived requests have used up their part of that memory.
+    fn reserve_for_wait(
+        &self,
+        request: RequestTag,
+        body: &[u8],
+    ) -> Result<Option<impl Send + use<>>, ApiError> {
+        if ![opcode::LOCK, opcode::CAMPAIGN, opcode::OBSERVE].contains(&request.opcode) {
+            return Ok(None);
+        }
+        let bytes = WAITER_BYTES + NAME_COPIES * body.len().min(NAME_BYTES);
+        let reservation = self.service.memory.admit_stream(bytes);
+        if reservation.is_err() {
+            add(&self.service.metrics.memory_refusals, 1);
+        }
+        reservation.map(Some)
     }
 
     /// Renews leases for the requests with these ids.
@@ -117,7 +145,7 @@ impl Connection {
 }
 
 impl RequestTask {
-    async fn run(mut self, body: Vec<u8>, load: LimitShare) {
+    async fn run(mut self, body: Vec<u8>, load: LimitShare, reservation: impl Send) {
         let bytes = body.len();
         let mut reply = TaskReply {
             request: self.request,
@@ -149,6 +177,7 @@ impl RequestTask {
         if let Some(mut call) = self.call.take() {
             call.set_code(error.map_or(0, |error| error.code.grpc_code()));
         }
+        drop(reservation);
         self.inbox.deliver(load, Delivery::Task(reply));
     }
 

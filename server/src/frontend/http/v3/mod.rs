@@ -18,6 +18,7 @@ use std::time::Duration;
 use http_body_util::{Either, Full};
 use hyper::body::{Body as _, Bytes};
 use hyper::{HeaderMap, Method, Request, StatusCode};
+use serde::de::IgnoredAny;
 use tokio::sync::mpsc;
 use varve_etcd_api::json::{self, Style};
 use varve_etcd_api::{Body, Field};
@@ -197,17 +198,25 @@ impl RawRequest {
     /// Returns the body of a stream, with its memory reserved. Fails if any of its requests is invalid,
     /// because that one and all later ones would be lost. As in etcd, text after the last is ignored.
     fn checked_body<T: Body>(&mut self) -> Result<Bytes, Failure> {
-        let mut body = std::mem::take(&mut self.input.body);
-        let last = body.iter().rposition(|byte| b"{}".contains(byte));
-        if let Some(last) = last.filter(|last| body[*last] == b'}') {
-            body.truncate(last + 1);
-        }
-        let invalid = json::read_all::<T>(&body).find_map(Result::err);
-        if let Some(error) = invalid {
+        let body = std::mem::take(&mut self.input.body);
+        let invalid = json::read_all::<T>(&body)
+            .enumerate()
+            .find_map(|(index, request)| Some((index, request.err()?)));
+        if let Some((valid, error)) = invalid
+            && (valid == 0 || starts_message_after(&body, valid))
+        {
             return Err(malformed(&self.service.metrics, code::UNKNOWN, &error));
         }
         Ok(self.service.account().keep(body)?)
     }
+}
+
+/// Returns whether a further message starts after the first `count` messages of `body`.
+fn starts_message_after(body: &[u8], count: usize) -> bool {
+    let mut messages = serde_json::Deserializer::from_slice(body).into_iter::<IgnoredAny>();
+    messages.by_ref().take(count).for_each(drop);
+    let rest = &body[messages.byte_offset()..];
+    rest.trim_ascii_start().starts_with(b"{")
 }
 
 /// Passes the requests in a checked body to their method, as fast as it takes them. Never returns.
