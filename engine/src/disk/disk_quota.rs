@@ -47,12 +47,12 @@ pub fn available_bytes(dir: &Path, wanted: u64) -> u64 {
     let Some(reported) = free_space::reported_bytes(dir) else {
         return wanted;
     };
+    if reported < wanted {
+        // A probe would only take space that other programs may need.
+        return reported;
+    }
     let found = measure(dir, wanted.min(reported / 2));
-    wanted.min(if found.is_limit {
-        found.bytes
-    } else {
-        reported
-    })
+    if found.is_limit { found.bytes } else { wanted }
 }
 
 /// Lowers the `reported` free bytes of `dir` to those that a quota leaves. Unless `is_suspect` is

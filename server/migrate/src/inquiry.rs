@@ -22,7 +22,8 @@ pub const VARIABLE: &str = "VARVE_INQUIRY";
 const MARK: &str = "varve answers: ";
 const RUNTIME_UNITS: &str = "/run/systemd/system";
 
-/// The lines that make the copy run its program once, and leave the resources of the unit alone.
+/// The lines that make the copy run its program once, leave the resources of the unit alone, and let a trial
+/// node use loopback.
 const RUN_ONCE: &str = "\
 Type=oneshot
 RemainAfterExit=no
@@ -41,6 +42,8 @@ RemoveIPC=no
 KillMode=control-group
 StandardInput=null
 StandardError=inherit
+IPAddressAllow=localhost
+SocketBindDeny=
 [Unit]
 DefaultDependencies=no
 FailureAction=none
@@ -87,6 +90,11 @@ impl<'n> Inquiry<'n> {
     /// Prepares the question. Makes systemd load the edits of the unit's files, as the next boot would.
     pub fn new(unit: Unit<'n>) -> Result<Self> {
         Unit::reload_all()?;
+        Self::without_reload(unit)
+    }
+
+    /// Prepares the question, and leaves pending edits of units unloaded. The copy has them nevertheless.
+    pub fn without_reload(unit: Unit<'n>) -> Result<Self> {
         let id = unit.property("Id")?;
         // systemd ignores a section whose name begins with `X-`.
         let text = unit.systemctl("cat")?.replace("[Unit]", "[X-Unit]");
