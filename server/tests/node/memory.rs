@@ -391,13 +391,13 @@ fn a_node_locks_its_store_in_memory_only_if_it_is_asked_to() {
 }
 
 #[test]
+#[ignore = "needs a mount namespace"]
 fn the_limits_of_watches_and_connections_shrink_with_the_memory_unless_they_are_given() {
     let given = ["--max-watches=9000", "--max-connections=270"];
     for (flags, watches, connections) in [(&[][..], 8192, 256), (&given, 9000, 270)] {
         let mut node = Cluster::prepare(1, flags);
         if !node.spawn_with_memory(0, 64) {
-            eprintln!("skipped: cannot create a mount namespace");
-            return;
+            return varve_testing::skip::unsupported("a mount namespace is not permitted");
         }
         node.wait_healthy();
         let member = &node.members[0];
