@@ -40,6 +40,15 @@ pub struct Fjall {
     cut: journal::Cut,
 }
 
+impl Drop for Fjall {
+    /// Empties the buffer of the journal. fjall leaves that to the last thread that holds the journal, which
+    /// may be a worker that exits only after the store has been opened again.
+    fn drop(&mut self) {
+        // Nothing after the last checkpoint is promised to survive.
+        let _ = self.database.persist(PersistMode::Buffer);
+    }
+}
+
 /// A snapshot of fjall.
 pub struct FjallView {
     snapshot: ::fjall::Snapshot,
@@ -146,5 +155,23 @@ impl View for FjallView {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_closed_store_has_its_last_batch_in_the_journal_although_a_thread_of_fjall_lingers() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Fjall::open(folder.path()).unwrap();
+        let change = (b"key".to_vec(), Some(b"the last value".to_vec()));
+        store.write(Changes::from([change])).unwrap();
+        let _lingering = store.database.clone();
+        drop(store);
+        let journal = std::fs::read(folder.path().join(DATA).join("0.jnl")).unwrap();
+        let start = &journal[..journal.len().min(4096)];
+        assert!(start.windows(14).any(|bytes| bytes == b"the last value"));
     }
 }
