@@ -1,4 +1,4 @@
-//! Backward compatibility: the flags, routes and metrics of the last release still exist. `.ci/api`
+//! Backward compatibility: the flags, routes and metrics of the last release still exist. `.ci/released`
 //! checks the libraries.
 
 use std::process::Command;
