@@ -113,9 +113,6 @@ pub enum Mutation {
     CrawlingLeaderLeads,
     /// No lease expires while long messages keep arriving at the leader.
     LeasesHeldForEver,
-    /// Has no effect.
-    #[deprecated(note = "a leader whose links flap does not hand over")]
-    FlappingLeaderLeads,
     /// If a vacuum is requested during a step of another vacuum, the new vacuum takes over that
     /// step's result, and truncates the file at page 0.
     VacuumReplaced,

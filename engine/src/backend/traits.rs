@@ -42,17 +42,6 @@ pub trait Backend: Send + Sync {
 
     // ---- Optional: a fast shutdown, and no waits for the disk. ----
 
-    /// Lets the store open at the newest published state if only the process crashes.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Backend::checkpoint`].
-    #[deprecated(
-        note = "no node or embedded store calls it; crash recovery begins at the last checkpoint"
-    )]
-    fn mark_restart_point(&self) -> Result<()> {
-        Ok(())
-    }
-
     /// Announces that the store is about to be closed. From now on, a long checkpoint may give up,
     /// and return the log position of the previous checkpoint.
     fn hurry(&self) {}
@@ -456,10 +445,6 @@ pub trait Batch: Read {
     /// Tells the engine that many writes wait for this batch, so that it should save time rather than
     /// space.
     fn prefer_speed(&mut self) {}
-
-    /// Announces the keys and values of the next puts, in their order.
-    #[deprecated(note = "no node or embedded store calls it")]
-    fn expect_puts(&mut self, _tree: TreeId, _puts: &mut dyn Iterator<Item = Entry<'_>>) {}
 
     /// Does one step of a vacuum, a few MiB. Returns whether there is more to do. Changes
     /// no entry.

@@ -287,9 +287,6 @@ pub struct ValueStats {
     pub stores_deltas: bool,
     /// Number of values since the store was opened that were stored as deltas.
     pub deltas: u64,
-    /// Always 0.
-    #[deprecated(note = "no base is searched before its put")]
-    pub planned_deltas: u64,
     /// Number of deltas that were composed from an [`Encoding`], without a search.
     pub composed_deltas: u64,
     /// Number of bases that took their frame from an [`Encoding`].

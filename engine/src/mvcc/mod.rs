@@ -110,9 +110,6 @@ pub const LATEST: TreeId = TreeId(1);
 pub const DEAD: TreeId = TreeId(2);
 /// The tree with all changes by revision, each with the record that it replaced.
 pub const UNDO_LOG: TreeId = TreeId(3);
-/// Another name of [`UNDO_LOG`].
-#[deprecated(note = "use `UNDO_LOG`")]
-pub const LOG: TreeId = UNDO_LOG;
 /// The tree with the leases, by id.
 pub const LEASES: TreeId = TreeId(4);
 /// The tree that indexes the keys of each lease.

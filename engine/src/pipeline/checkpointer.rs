@@ -13,10 +13,6 @@ use crate::tuning::{
 };
 use crate::wal::Lsn;
 
-/// Number of restart points (recovery positions between checkpoints) per [`CheckpointPolicy::log_bytes`] of
-/// log. Only the deprecated `take_restart_point` uses it.
-const RESTART_POINT_DIVISOR: u64 = 8;
-
 /// The thresholds that trigger a checkpoint. When one is reached, the next checkpoint is due,
 /// unless nothing was applied.
 #[derive(Debug, Clone, Copy)]
@@ -57,9 +53,6 @@ pub struct Checkpointer {
     pace: CheckpointPace,
     /// The applied index and the end of the log at the last checkpoint.
     covered: Position,
-    /// The log position of the last checkpoint or restart point. Only the deprecated `take_restart_point`
-    /// reads it, to measure the log's growth.
-    marked: Lsn,
 }
 
 impl Checkpointer {
@@ -71,7 +64,6 @@ impl Checkpointer {
             max_log_bytes: policy.log_bytes,
             pace: CheckpointPace::new(now),
             covered,
-            marked: covered.log_end,
         }
     }
 
@@ -136,19 +128,6 @@ impl Checkpointer {
     pub fn made(&mut self, started: Instant, now: Instant, covered: Position) {
         self.pace.note(started, now);
         self.covered = covered;
-        self.marked = covered.log_end;
-    }
-
-    /// Returns whether a restart point (a recovery position between two checkpoints) is due. If so,
-    /// records it as made.
-    #[deprecated(note = "no node or embedded store makes restart points")]
-    pub fn take_restart_point(&mut self, position: Position) -> bool {
-        let log_bytes = position.log_end.saturating_sub(self.marked);
-        let is_due = log_bytes >= self.policy.log_bytes / RESTART_POINT_DIVISOR;
-        if is_due {
-            self.marked = position.log_end;
-        }
-        is_due
     }
 }
 
@@ -160,26 +139,6 @@ mod tests {
     use crate::backend::{Applied, TreeId};
     use crate::btree::{Btree, Options};
     use crate::disk::SimDisk;
-
-    #[test]
-    #[allow(deprecated)]
-    fn a_recovery_position_between_checkpoints_is_due_after_each_eighth_of_the_log_threshold() {
-        let policy = CheckpointPolicy {
-            log_bytes: 800,
-            entries: u64::MAX,
-            interval: Duration::MAX,
-        };
-        let now = Instant::now();
-        let at = |log_end| Position {
-            applied: 1,
-            log_end,
-        };
-        let mut schedule = Checkpointer::new(policy, now, at(0));
-        let due = [99, 100, 199, 200].map(|end| schedule.take_restart_point(at(end)));
-        assert_eq!(due, [false, true, false, true]);
-        schedule.made(now, now, at(250));
-        assert!(!schedule.take_restart_point(at(349)));
-    }
 
     #[test]
     fn pages_dirtied_by_maintenance_trigger_a_checkpoint_without_log_growth() {

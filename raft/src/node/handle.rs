@@ -174,13 +174,6 @@ impl NodeHandle {
         self.shared.input(TurnInput::Arriving(id, expected));
     }
 
-    /// Reports that a long message from a member is arriving, without a time estimate. The arriving
-    /// bytes always count as heartbeats.
-    #[deprecated(note = "use `peer_message_arrives`")]
-    pub fn peer_is_sending(&self, id: u64) {
-        self.peer_message_arrives(id, Duration::ZERO);
-    }
-
     /// Handles the transport's report that a member is unreachable, or that messages to it were
     /// dropped.
     pub fn peer_unreachable(&self, id: u64) {

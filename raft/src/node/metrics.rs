@@ -55,12 +55,6 @@ impl Histogram {
 pub struct Metrics {
     /// Proposals of this member that wait for their answer.
     pub proposals_pending: AtomicU64,
-    /// A deprecated counter of log entries that were applied speculatively, before their commit. Always 0.
-    #[deprecated(note = "entries are applied only after their commit")]
-    pub prepared_entries: AtomicU64,
-    /// A deprecated counter of speculatively applied log entries whose results were discarded. Always 0.
-    #[deprecated(note = "entries are applied only after their commit")]
-    pub prepared_entries_dropped: AtomicU64,
     /// Linearizable reads that wait for their answer.
     pub reads_pending: AtomicU64,
     /// Index up to which entries are committed.

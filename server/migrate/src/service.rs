@@ -84,22 +84,6 @@ impl Unit<'_> {
     pub fn filters_calls(self) -> Result<bool> {
         Ok(!matches!(&*self.property("SystemCallFilter")?, "" | "~"))
     }
-
-    /// Returns those of `calls` that the unit's `SystemCallFilter=` forbids.
-    #[deprecated(
-        note = "no list of calls is complete: run the node in the unit, as `Inquiry` does"
-    )]
-    pub fn forbidden_calls<'c>(self, calls: &[&'c str]) -> Result<Vec<&'c str>> {
-        let filter = self.property("SystemCallFilter")?;
-        let denies = filter.is_empty() || filter.starts_with('~');
-        let listed = Vec::from_iter(filter.trim_start_matches('~').split(' '));
-        Ok(Vec::from_iter(
-            calls
-                .iter()
-                .copied()
-                .filter(|it| listed.contains(it) == denies),
-        ))
-    }
 }
 
 fn systemctl(words: &str, unit: Option<&str>) -> Result<String> {

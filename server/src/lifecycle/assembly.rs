@@ -19,8 +19,7 @@ use crate::peer::{CoreThread, Peers, RuntimeThread};
 use crate::runtime::task::boxed;
 use crate::runtime::wakes::Courier;
 use crate::service::{
-    FormerFields, Lifecycle, Queues, Service, dismiss_clients, get_ready, recheck_watches,
-    share_tokens,
+    Lifecycle, Queues, Service, dismiss_clients, get_ready, recheck_watches, share_tokens,
 };
 use crate::telemetry::audit::{AuditLog, AuditOptions};
 use crate::telemetry::metrics::Metrics;
@@ -75,12 +74,11 @@ impl RunningNode {
         let identity = identity(config, storage, &handle);
         let http = http_settings(config);
         let cluster = cluster_links(config, &ports.dialer, handle.member_id(), peers.presence());
-        let former_fields = FormerFields::new(&identity, &http, &cluster);
         let service = Arc::new(Service {
             identity,
             http,
             certificates: ports.certificates(),
-            lifecycle: Lifecycle::new(began_empty, healed_from, damaged_sets, former_fields),
+            lifecycle: Lifecycle::new(began_empty, healed_from, damaged_sets),
             cluster,
             node: handle,
             hub,

@@ -54,9 +54,6 @@ struct LeaveState {
     promised: Option<(u64, Instant)>,
 }
 
-// This impl keeps the API compatible: in an earlier release, the type had this auto trait.
-impl std::panic::UnwindSafe for Leave {}
-
 impl Leave {
     /// Promises to stay while member `id` leaves. Returns false if this member is leaving
     /// itself.

@@ -7,7 +7,6 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::{SetOnce, watch};
 use varve_protocol::EtcdVersion;
 
-use super::FormerFields;
 use super::dismissal::Dismissals;
 use super::loads::Loads;
 use crate::config::{Console, HttpAccess};
@@ -79,7 +78,6 @@ pub struct Lifecycle {
     pub healed_from: Option<u64>,
     /// Number of directories with corrupt files that earlier automatic repairs set aside, counted at startup.
     pub damaged_sets: usize,
-    pub(super) former_fields: FormerFields,
 }
 
 /// The state with which this member finds and asks the others.
@@ -107,12 +105,7 @@ pub struct ClusterLinks {
 
 impl Lifecycle {
     /// Returns the state of a member that has just started.
-    pub(crate) fn new(
-        began_empty: bool,
-        healed_from: Option<u64>,
-        damaged_sets: usize,
-        former_fields: FormerFields,
-    ) -> Self {
+    pub(crate) fn new(began_empty: bool, healed_from: Option<u64>, damaged_sets: usize) -> Self {
         Self {
             ready: SetOnce::new(),
             cannot_agree: SetOnce::new(),
@@ -125,7 +118,6 @@ impl Lifecycle {
             retired_at: parking_lot::Mutex::default(),
             healed_from,
             damaged_sets,
-            former_fields,
         }
     }
 }

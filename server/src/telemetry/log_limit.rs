@@ -19,9 +19,6 @@ struct SuppressedLines {
     suppressed: u64,
 }
 
-// This impl keeps the API compatible: in an earlier release, the type had this auto trait.
-impl std::panic::UnwindSafe for LogLimit {}
-
 impl LogLimit {
     /// Allows one line per `interval`.
     pub fn new(interval: Duration) -> Self {

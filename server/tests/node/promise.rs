@@ -3,8 +3,6 @@
 
 use std::process::Command;
 
-use varve::service::Service;
-
 use crate::common::Cluster;
 use crate::common::http::Answer;
 
@@ -91,12 +89,3 @@ fn the_metrics_of_the_last_release_still_exist() {
         }
     }
 }
-
-// Checks at compile time that the public fields of `Service` in release 8597b81 still exist.
-#[allow(deprecated)]
-const _: fn(&Service) = |it| {
-    let _ = (&it.name, it.cluster_id, it.member_id, it.engine, it.disk);
-    let _ = (it.disk_fallback, it.started_at, it.features, &it.cors);
-    let _ = (it.console, it.extensive_metrics, &it.health_log, &it.leave);
-    let _ = (&it.draining, it.healed_from, it.damaged_sets, it.http.v2);
-};

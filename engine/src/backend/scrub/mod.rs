@@ -149,10 +149,6 @@ pub struct Scrubber {
     resume_at: Option<Vec<u8>>,
 }
 
-// Earlier releases of `Scrubber` implemented this trait automatically, so programs may rely on it.
-impl std::panic::UnwindSafe for Scrubber {}
-impl std::panic::RefUnwindSafe for Scrubber {}
-
 impl Scrubber {
     /// Plans one scrub pass per `interval`. Returns `None` if the interval is zero.
     pub fn new(interval: Duration) -> Option<Self> {

@@ -45,18 +45,6 @@ pub enum GivenWay {
 }
 
 impl EtcdDir {
-    /// Restores etcd's files in the directory, and removes Varve's. Returns whether Varve had taken
-    /// over.
-    #[deprecated(note = "use `give_way`, and `remove_undone` once etcd serves")]
-    pub fn give_back(&self) -> Result<bool> {
-        let outcome = self.give_way(false)?;
-        if let GivenWay::NotYet { .. } = outcome {
-            refuse!("the log of Varve ends with entries that may be writes");
-        }
-        self.remove_undone()?;
-        Ok(outcome == GivenWay::Now)
-    }
-
     /// Restores etcd's files in the directory, and keeps Varve's. `is_decided` is true if etcd's
     /// write fence has been lifted, which makes the undo final.
     pub fn give_way(&self, is_decided: bool) -> Result<GivenWay> {

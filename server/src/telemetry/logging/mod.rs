@@ -40,10 +40,6 @@ pub struct LogError {
 /// The log of this process. Dropping it waits until the queued lines are written.
 pub struct Log(Outputs);
 
-// This impl keeps the API compatible: in an earlier release, the type had this auto trait.
-impl std::panic::UnwindSafe for Log {}
-impl std::panic::RefUnwindSafe for Log {}
-
 impl Log {
     /// Starts logging all messages of at least `level`, and all panics.
     pub fn start(level: LogLevel, options: &LogOptions) -> Result<Self, LogError> {
