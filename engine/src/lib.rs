@@ -99,10 +99,11 @@ pub mod buckets;
 #[doc(hidden)]
 pub mod compression;
 #[doc(hidden)]
-mod conformance;
+pub mod conformance;
 pub mod db;
 pub mod disk;
-mod engines;
+#[doc(hidden)]
+pub mod engines;
 mod forward;
 pub mod job;
 #[doc(hidden)]

@@ -17,8 +17,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use varve_engine::backend::conformance::Random;
 use varve_engine::backend::{self, Direction};
+use varve_engine::conformance::Random;
 use varve_engine::db::{Db, Kv, Options, WriteBatch};
 use varve_engine::wal::WalConfig;
 use varve_types::{

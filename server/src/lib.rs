@@ -17,7 +17,8 @@ pub mod lifecycle;
 mod program;
 
 // The ports.
-mod frontend;
+#[doc(hidden)]
+pub mod frontend;
 pub mod peer;
 
 // The implementation of each request.
@@ -32,15 +33,13 @@ pub mod service;
 pub mod config;
 mod net;
 mod runtime;
-mod telemetry;
+#[doc(hidden)]
+pub mod telemetry;
 mod tuning;
 
-// The public paths are part of the released API, so they do not follow the folders.
-pub use frontend::{binary as connection, client_port, http};
-pub use history::watch;
-pub use net::admission;
+#[doc(inline)]
+pub use frontend::client_port;
 pub use program::main;
-pub use telemetry::{audit, log_limit, logging, metrics, slow_log};
 
 /// The version of the node.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

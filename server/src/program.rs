@@ -157,7 +157,7 @@ fn run_logged<E: Display>(
         end_by(*signal);
     }
     let code = if outcome.is_ok() { 0 } else { EXIT_START };
-    if varve_engine::backend::has_library() {
+    if varve_engine::engines::registry::has_library() {
         // Exit without running the destructors of the engine library. They would free memory of a
         // store that a reader may still hold.
         signal_hook::low_level::exit(code.into());

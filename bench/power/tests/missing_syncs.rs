@@ -1,7 +1,8 @@
 //! Tests that a simulated power loss exposes each file sync that a deliberate bug omits.
 
-use varve_engine::backend::{Applied, Options, TreeId, open_store};
+use varve_engine::backend::{Applied, Options, TreeId};
 use varve_engine::disk::psync::{PsyncDisk, create_dirs};
+use varve_engine::engines::registry::open_store;
 use varve_engine::mutations::{Mutation, switch_on};
 use varve_power::PowerDisk;
 

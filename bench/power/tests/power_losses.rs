@@ -1,7 +1,8 @@
 //! Tests that correct storage engines pass the power-loss check, and that a flawed engine fails it.
 
-use varve_engine::backend::{Options, open_store};
+use varve_engine::backend::Options;
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::engines::registry::open_store;
 use varve_power::{check_database, check_engine};
 
 #[path = "../../../engine/tests/flawed/mod.rs"]

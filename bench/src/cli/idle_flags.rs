@@ -3,7 +3,7 @@
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use itertools::Itertools;
-use varve_engine::backend::library;
+use varve_engine::engines::library;
 
 /// Rules for warning about flags that have no effect, as (dependent flags, controlling argument, values that
 /// enable the flags). For example, `--read-ratio` needs `--op mixed`.

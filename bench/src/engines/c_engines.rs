@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use varve_engine::backend;
+use varve_engine::engines::registry;
 use varve_harness::files::temporary_folder;
 use varve_harness::{Error, Result};
 
@@ -69,7 +70,7 @@ pub(crate) fn has_wiredtiger() -> bool {
     std::env::var_os(TIGER.variable).is_some() || find().is_ok_and(|it| it.stdout.starts_with(b"/"))
 }
 
-/// Returns the name of an engine for [`backend::open_store`]. Loads its library if it has one.
+/// Returns the name of an engine for [`registry::open_store`]. Loads its library if it has one.
 pub(crate) fn load(name: &str) -> Result<&'static str> {
     let folder = temporary_folder("varve-engine-", None)?;
     load_in(name, folder.path())
@@ -80,10 +81,10 @@ pub(crate) fn load(name: &str) -> Result<&'static str> {
 pub(crate) fn load_in(name: &str, folder: &Path) -> Result<&'static str> {
     let (engine, _) = backend::Settings::split(name);
     let example = EXAMPLES.iter().find(|it| it.name == engine);
-    if let Some(example) = example.filter(|_| backend::named(engine).is_err()) {
+    if let Some(example) = example.filter(|_| registry::named(engine).is_err()) {
         example.compile(folder)?;
     }
-    match backend::named(name) {
+    match registry::named(name) {
         Ok(known) => Ok(known),
         Err(error @ backend::BackendError::UnknownEngine { .. }) => Err(Error::Usage(format!(
             "{error}; this command also has rocksdb, blobdb and wiredtiger"
@@ -119,7 +120,7 @@ impl Example {
                 "cannot compile {name}: {error}. Install {packages}, or set {variable} to the path of the library"
             )));
         }
-        backend::load_library(&folder.join("engine.so"))
+        registry::load_library(&folder.join("engine.so"))
             .map(drop)
             .map_err(|error| Error::Usage(error.to_string()))
     }

@@ -6,7 +6,8 @@ use std::path::Path;
 
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
-use varve_engine::backend::{Settings, library};
+use varve_engine::backend::Settings;
+use varve_engine::engines::library;
 
 use super::overrides;
 use crate::host::file_hash::hash_of;

@@ -5,6 +5,7 @@ use std::path::Path;
 use clap::ArgMatches;
 use serde_json::{Map, Value, json};
 use varve_engine::backend;
+use varve_engine::engines::registry;
 use varve_harness::machine::Machine;
 
 use crate::host::file_hash::hash_of;
@@ -69,7 +70,7 @@ fn node_engine(arguments: &[String]) -> String {
     let given = flag.and_then(|it| it.strip_prefix("--engine=").or(flags.next()));
     let given = given.map(str::to_owned);
     let given = given.or_else(|| std::env::var("VARVE_ENGINE").ok());
-    given.unwrap_or_else(|| backend::default_name().to_owned())
+    given.unwrap_or_else(|| registry::default_name().to_owned())
 }
 
 /// Returns a line for each difference in build and machine between a result and this process.

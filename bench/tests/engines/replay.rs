@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 
-use varve_engine::backend::conformance::{KeyShape, Session, Traits, check_readers, operations};
-use varve_engine::backend::memory::Memory;
 use varve_engine::backend::{Applied, Backend, TreeId};
+use varve_engine::conformance::{KeyShape, Session, Traits, check_readers, operations};
+use varve_engine::engines::memory::Memory;
 use varve_engine::trace::{Recorder, TraceOptions};
 use varve_testing::programs::c_engine;
 

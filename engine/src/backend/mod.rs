@@ -21,7 +21,7 @@
 //! | [`Snapshot`] | `applied` |
 //! | [`Batch`] | `put`, `delete`, `publish` |
 //!
-//! An engine in C or C++ is a shared [`library`] with the methods of a [`Database`].
+//! An engine in C or C++ is a shared library with the methods of a [`Database`].
 //!
 //! `ENGINES.md` is the guide to writing one.
 

@@ -2,25 +2,18 @@
 //! own modules.
 
 #[doc(inline)]
-pub use crate::compression::compressed::{self, Compression};
+pub use crate::compression::compressed::Compression;
+#[doc(inline)]
 pub use crate::engines::adapter::database::{Changes, Database, Fallible, View, Wrapped};
-#[cfg(feature = "fjall")]
-pub use crate::engines::fjall;
-#[cfg(feature = "lmdb")]
-pub use crate::engines::lmdb;
-pub use crate::engines::owner::engine_of;
-#[cfg(feature = "redb")]
-pub use crate::engines::redb;
+#[doc(inline)]
 pub use crate::engines::registry::{
-    Options, default_name, has_library, load_library, named, open, open_store, open_uncompressed,
-    register, register_database, register_with_settings, takes_setting,
+    Options, open, register, register_database, register_with_settings,
 };
-#[cfg(feature = "sqlite")]
-pub use crate::engines::sqlite;
-pub use crate::engines::{library, memory, registry};
 
-/// A test suite for any storage engine: start with `check_database` or `check_engine`.
-#[doc(hidden)]
+/// A test suite for any storage engine: start with [`check_database`](conformance::check_database), or
+/// with [`Suite`](conformance::Suite) for a [`Backend`](super::Backend).
 pub mod conformance {
-    pub use crate::conformance::*;
+    pub use crate::conformance::{
+        Crash, Crashes, Opener, Suite, Traits, check_database, check_engine, skipped,
+    };
 }

@@ -15,4 +15,5 @@ pub mod registry;
 pub mod sqlite;
 
 pub(crate) use adapter::database::{Changes, Database, Fallible, View, Wrapped};
+pub use owner::engine_of;
 pub(crate) use registry::{Options, open_uncompressed};

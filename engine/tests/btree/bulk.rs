@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use varve_engine::backend::conformance::{Model, Random, compare_all};
 use varve_engine::backend::{Applied, Backend, BackendError, Entry, Result, TreeId};
 use varve_engine::btree::inspect::Inspector;
 use varve_engine::btree::page::MAX_KEY_BYTES;
+use varve_engine::conformance::{Model, Random, compare_all};
 use varve_engine::disk::sim::{Fault, FaultOn};
 
 use crate::crash::{Acknowledged, visit};

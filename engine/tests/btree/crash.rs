@@ -7,11 +7,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use varve_engine::backend::conformance::{
-    KeyShape, Model, Operation, Random, Session, compare_all, operations,
-};
 use varve_engine::backend::{Applied, Backend, BackendError, TreeId};
 use varve_engine::btree::{Btree, Options};
+use varve_engine::conformance::{
+    KeyShape, Model, Operation, Random, Session, compare_all, operations,
+};
 use varve_engine::disk::SimDisk;
 
 use crate::hooked::HookedDisk;

@@ -3,11 +3,11 @@
 
 use std::ops::Bound::Included;
 
-use varve_engine::backend::conformance::{KeyShape, Model, Random, compare_all, operations};
-use varve_engine::backend::conformance::{Operation, Session};
 use varve_engine::backend::{Applied, Backend, BackendError, TreeId};
 use varve_engine::btree::inspect::Inspector;
 use varve_engine::btree::page::{PAGE_BYTES, decode};
+use varve_engine::conformance::{KeyShape, Model, Random, compare_all, operations};
+use varve_engine::conformance::{Operation, Session};
 use varve_engine::disk::{Disk, OpenMode, SimDisk};
 
 use crate::{TRAITS, check, new_disk, open, path};

@@ -4,9 +4,9 @@
 //! readable. After a failed write or sync the store is read-only, and after a full disk it resumes
 //! once there is room. After a power loss the store holds a checkpoint.
 
-use varve_engine::backend::conformance::{Model, compare_all};
 use varve_engine::backend::{Applied, Backend, BackendError, Result, TreeId};
 use varve_engine::btree::Btree;
+use varve_engine::conformance::{Model, compare_all};
 use varve_engine::disk::SimDisk;
 use varve_engine::disk::sim::{Fault, FaultOn};
 

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use varve_engine::backend::conformance::Random;
 use varve_engine::backend::{Applied, Backend, Keep, TreeId};
 use varve_engine::btree::inspect::{Inspector, MetaPage, Payload, TreeView};
 use varve_engine::btree::page::{MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, PAGE_BYTES};
+use varve_engine::conformance::Random;
 use varve_engine::disk::SimDisk;
 
 use crate::{check, new_disk, open, path};

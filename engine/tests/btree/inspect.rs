@@ -1,8 +1,8 @@
 //! Inspecting a store's file shows its content, and never panics on any input.
 
-use varve_engine::backend::conformance::Random;
 use varve_engine::btree::inspect::{Inspector, MetaPage, Payload};
 use varve_engine::btree::page::PAGE_BYTES;
+use varve_engine::conformance::Random;
 use varve_engine::disk::{Disk, OpenMode, SimDisk};
 
 use crate::damage::{build, bytes_of, is_used};

@@ -4,9 +4,9 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use varve_engine::backend::conformance::Random;
 use varve_engine::backend::{Applied, Backend, Direction, Snapshot, TreeId};
 use varve_engine::btree::{Btree, Options};
+use varve_engine::conformance::Random;
 
 use crate::{check, new_disk, open};
 

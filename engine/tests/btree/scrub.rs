@@ -1,10 +1,10 @@
 //! The scrub finds damage on the disk and names it, even if nobody reads the page. It reports
 //! nothing for an intact store, whatever runs beside it.
 
-use varve_engine::backend::conformance::{Model, Random};
 use varve_engine::backend::{Applied, Backend, BackendError, TreeId};
 use varve_engine::btree::page::PAGE_BYTES;
 use varve_engine::btree::{Btree, Options};
+use varve_engine::conformance::{Model, Random};
 use varve_engine::disk::sim::{Fault, FaultOn};
 use varve_engine::disk::{Disk, OpenMode, SimDisk};
 

@@ -7,12 +7,12 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use varve_engine::backend::conformance::Random;
 use varve_engine::backend::{
     Applied, Backend, BackendError, Direction, Read, TreeId, VacuumExtent,
 };
 use varve_engine::btree::inspect::Inspector;
 use varve_engine::btree::{Btree, Options};
+use varve_engine::conformance::Random;
 use varve_engine::disk::SimDisk;
 use varve_engine::disk::sim::{Fault, FaultOn};
 

@@ -5,10 +5,10 @@ use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::time::Duration;
 
-use varve_engine::backend::conformance::{Model, Random, compare_all};
 use varve_engine::backend::{Applied, Backend, Batch, Direction, Result, TreeId, VacuumExtent};
 use varve_engine::btree::Btree;
 use varve_engine::btree::inspect::{Inspector, Payload};
+use varve_engine::conformance::{Model, Random, compare_all};
 use varve_engine::disk::{Disk, OpenMode, SimDisk};
 
 use crate::crash::{Acknowledged, visit};

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use varve_engine::backend::conformance::Random;
 use varve_engine::backend::{self, Applied, Compression, TreeId};
+use varve_engine::conformance::Random;
 use varve_engine::db::{Db, DbError, Kv, Options, WriteBatch};
 use varve_engine::disk::SimDisk;
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::engines::registry;
 use varve_engine::wal::inspect::{self, Item};
 
 const MARK: &[u8] = b"compressed values";
@@ -30,7 +31,7 @@ fn options(compression: Compression) -> Options {
 fn store_raw(dir: &Path, entries: &[(u8, &[u8], &[u8])]) {
     let options = super::options().backend;
     let path = dir.join("tree.btree");
-    let store = backend::open_uncompressed("btree", &PsyncDisk, &path, &options).unwrap();
+    let store = registry::open_uncompressed("btree", &PsyncDisk, &path, &options).unwrap();
     let mut batch = store.begin().unwrap();
     for (tree, key, value) in entries {
         batch.put(TreeId(*tree), key, value).unwrap();
@@ -42,7 +43,7 @@ fn store_raw(dir: &Path, entries: &[(u8, &[u8], &[u8])]) {
 fn read_raw(dir: &Path, tree: u8, key: &[u8]) -> Option<Vec<u8>> {
     let options = super::options().backend;
     let path = dir.join("tree.btree");
-    let store = backend::open_uncompressed("btree", &PsyncDisk, &path, &options).unwrap();
+    let store = registry::open_uncompressed("btree", &PsyncDisk, &path, &options).unwrap();
     let snapshot = store.snapshot().unwrap();
     let value = snapshot.get(TreeId(tree), key).unwrap();
     value.map(Vec::from)

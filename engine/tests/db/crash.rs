@@ -4,7 +4,7 @@
 //! `VARVE_CRASH_STATES` sets how many states are visited, `VARVE_CRASH_SEED`
 //! the workload and the crashes.
 
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 use varve_engine::db::{Db, WriteBatch};
 use varve_engine::disk::{Disk, SimDisk};
 use varve_types::KeyRange;

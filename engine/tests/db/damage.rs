@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 use varve_engine::db::{Db, DbError, Kv, WriteBatch};
 
 use crate::options;

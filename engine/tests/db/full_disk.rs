@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 use varve_engine::db::{Kv, Options, Pending, WriteBatch};
 use varve_engine::disk::sim::{Fault, FaultOn};
 use varve_engine::disk::{Disk, SimDisk};

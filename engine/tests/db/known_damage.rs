@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 use varve_engine::db::{Db, Keys, Options};
 use varve_engine::disk::{Disk, OpenMode, SimDisk};
 use varve_types::RangeRequest;

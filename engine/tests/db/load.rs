@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 
 use varve_engine::backend::Direction;
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 use varve_engine::db::{DbError, Kv, Options, WriteBatch};
 use varve_engine::disk::{Disk, SimDisk};
 use varve_types::KeyRange;

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use varve_engine::backend;
 use varve_engine::db::{Db, Kv, Options, WriteBatch};
 use varve_engine::disk::SimDisk;
+use varve_engine::engines::registry;
 use varve_types::KeyRange;
 
 use crate::{db_on, kv_on, options, value};
@@ -211,7 +212,7 @@ fn a_long_log_is_replayed_only_once_although_the_store_is_never_closed() {
     let durable = || {
         let path = crate::dir().join("tree.btree");
         let store =
-            backend::open_uncompressed("btree", &disk.crash_now(0), &path, &options().backend);
+            registry::open_uncompressed("btree", &disk.crash_now(0), &path, &options().backend);
         store.unwrap().durable().index
     };
     let db = db_on(&disk).unwrap();

@@ -5,7 +5,7 @@ use std::ops::{Bound, ControlFlow};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use varve_engine::backend::Direction;
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 use varve_engine::db::{DbError, Keys, Kv, WriteBatch};
 use varve_engine::disk::SimDisk;
 use varve_engine::disk::sim::{Fault, FaultOn};

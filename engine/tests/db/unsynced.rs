@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 use varve_engine::db::{Kv, WriteBatch};
 use varve_engine::disk::sim::{Fault, FaultOn};
 use varve_engine::disk::{Disk, SimDisk};

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use varve_engine::backend::conformance::{
-    KeyShape, Operation, Session, Suite, Traits, check_readers, operations, run_cases,
-};
 use varve_engine::backend::{self, Backend, Options, names};
 use varve_engine::btree;
+use varve_engine::conformance::{
+    KeyShape, Operation, Session, Suite, Traits, check_readers, operations, run_cases,
+};
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::disk::{Disk, SimDisk};
 
@@ -27,24 +27,24 @@ fn traits(name: &str) -> Traits {
             max_key_bytes: btree::page::MAX_KEY_BYTES,
         },
         #[cfg(feature = "lmdb")]
-        backend::lmdb::NAME => Traits {
+        varve_engine::engines::lmdb::NAME => Traits {
             durable: true,
-            max_key_bytes: backend::lmdb::MAX_KEY_BYTES,
+            max_key_bytes: varve_engine::engines::lmdb::MAX_KEY_BYTES,
         },
         #[cfg(feature = "redb")]
-        backend::redb::NAME => Traits {
+        varve_engine::engines::redb::NAME => Traits {
             durable: true,
-            max_key_bytes: backend::redb::MAX_KEY_BYTES,
+            max_key_bytes: varve_engine::engines::redb::MAX_KEY_BYTES,
         },
         #[cfg(feature = "fjall")]
-        backend::fjall::NAME => Traits {
+        varve_engine::engines::fjall::NAME => Traits {
             durable: true,
-            max_key_bytes: backend::fjall::MAX_KEY_BYTES,
+            max_key_bytes: varve_engine::engines::fjall::MAX_KEY_BYTES,
         },
         #[cfg(feature = "sqlite")]
-        backend::sqlite::NAME => Traits {
+        varve_engine::engines::sqlite::NAME => Traits {
             durable: true,
-            max_key_bytes: backend::sqlite::MAX_KEY_BYTES,
+            max_key_bytes: varve_engine::engines::sqlite::MAX_KEY_BYTES,
         },
         _ => Traits {
             durable: false,

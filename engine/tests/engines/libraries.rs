@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use varve_engine::backend::{self, Applied, Direction, Options, TreeId};
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::engines::registry;
 use varve_testing::programs::c_engine;
 
 const TEMPLATE: &str = include_str!("../../c/template.c");
@@ -19,9 +20,9 @@ fn a_missing_or_incompatible_engine_library_is_rejected_with_a_remedy() {
     };
     let first = changed("first", "\"template\"", "\"twin\"");
     for _ in 0..2 {
-        assert_eq!(backend::load_library(&first).unwrap(), "twin");
+        assert_eq!(registry::load_library(&first).unwrap(), "twin");
     }
-    assert_eq!(backend::default_name(), "btree");
+    assert_eq!(registry::default_name(), "btree");
     let unlinked = "int absent(void);\nint call(void) { return absent(); }";
     for (library, remedy) in [
         (folder.join("none.so"), "check the path"),
@@ -50,7 +51,7 @@ fn a_missing_or_incompatible_engine_library_is_rejected_with_a_remedy() {
         ),
     ] {
         let library = library.to_str().unwrap();
-        let error = backend::named(library).unwrap_err().to_string();
+        let error = registry::named(library).unwrap_err().to_string();
         assert!(error.contains(library) && error.contains(remedy), "{error}");
     }
 }
@@ -69,7 +70,7 @@ fn a_library_for_c_interface_version_1_loads_and_can_report_damage() {
         "old",
         &text.replace("\"template\"", "\"old\""),
     );
-    let name = backend::load_library(&library).unwrap();
+    let name = registry::load_library(&library).unwrap();
     let store = backend::open(name, &PsyncDisk::new(), folder.path(), &Options::default()).unwrap();
     store.scrub_snapshot().unwrap();
     let mut batch = store.begin().unwrap();
@@ -92,7 +93,7 @@ fn errors_and_panics_propagate_across_the_c_library_boundary() {
         "tight",
         &text.replace("\"template\"", "\"tight\""),
     );
-    let name = backend::load_library(&library).unwrap();
+    let name = registry::load_library(&library).unwrap();
     let store = backend::open(name, &PsyncDisk::new(), folder.path(), &Options::default()).unwrap();
     let put = |keys: &[&str]| {
         let mut batch = store.begin()?;

@@ -18,36 +18,36 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use varve_engine::backend::conformance::Random;
 use varve_engine::backend::{
     Applied, Backend, BackendError, Direction, Read, Result, Snapshot, TreeId, Wrapped,
 };
+use varve_engine::conformance::Random;
 
 type Open = fn(&Path) -> Result<Box<dyn Backend>>;
 
 #[cfg(feature = "lmdb")]
 fn open_lmdb(path: &Path) -> Result<Box<dyn Backend>> {
-    Ok(Box::new(varve_engine::backend::lmdb::Lmdb::open(path)?))
+    Ok(Box::new(varve_engine::engines::lmdb::Lmdb::open(path)?))
 }
 
 #[cfg(feature = "redb")]
 fn open_redb(path: &Path) -> Result<Box<dyn Backend>> {
     Ok(Box::new(
-        Wrapped::<varve_engine::backend::redb::Redb>::open(path)?,
+        Wrapped::<varve_engine::engines::redb::Redb>::open(path)?,
     ))
 }
 
 #[cfg(feature = "fjall")]
 fn open_fjall(path: &Path) -> Result<Box<dyn Backend>> {
     Ok(Box::new(
-        Wrapped::<varve_engine::backend::fjall::Fjall>::open(path)?,
+        Wrapped::<varve_engine::engines::fjall::Fjall>::open(path)?,
     ))
 }
 
 #[cfg(feature = "sqlite")]
 fn open_sqlite(path: &Path) -> Result<Box<dyn Backend>> {
     Ok(Box::new(
-        Wrapped::<varve_engine::backend::sqlite::Sqlite>::open(path)?,
+        Wrapped::<varve_engine::engines::sqlite::Sqlite>::open(path)?,
     ))
 }
 

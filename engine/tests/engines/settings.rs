@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use varve_engine::backend::conformance::{KeyShape, Session, Traits, operations};
 use varve_engine::backend::{self, Applied, Options, TreeId, ValueStats};
 use varve_engine::btree;
+use varve_engine::conformance::{KeyShape, Session, Traits, operations};
 use varve_engine::disk::SimDisk;
 
 const OPTIONS: btree::Options = btree::Options { map_bytes: 1 << 28 };

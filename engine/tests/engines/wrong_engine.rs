@@ -5,6 +5,7 @@ use std::path::Path;
 use varve_engine::backend::{self, Options};
 use varve_engine::db::{self, Kv};
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::engines::registry;
 use varve_testing::programs::c_engine;
 
 /// Creates a store with each engine, and tries all others on it. `library` names an engine in C.
@@ -12,7 +13,7 @@ fn try_all_pairs(library: &str, open: impl Fn(&str, &Path) -> Result<(), String>
     let folder = tempfile::tempdir().unwrap();
     let text = include_str!("../../c/template.c").replace("template", library);
     let mut engines = backend::names();
-    engines.push(backend::load_library(&c_engine(folder.path(), library, &text)).unwrap());
+    engines.push(registry::load_library(&c_engine(folder.path(), library, &text)).unwrap());
     for owner in engines.iter().filter(|name| **name != "memory") {
         let path = folder.path().join(owner);
         open(owner, &path).unwrap();
@@ -28,7 +29,7 @@ fn try_all_pairs(library: &str, open: impl Fn(&str, &Path) -> Result<(), String>
 #[test]
 fn the_store_of_another_engine_is_not_reported_as_damaged() {
     try_all_pairs("plain", |engine, path| {
-        let opened = backend::open_store(engine, &PsyncDisk::new(), path, &Options::default());
+        let opened = registry::open_store(engine, &PsyncDisk::new(), path, &Options::default());
         assert!(!opened.as_ref().is_err_and(|error| error.is_damage()));
         opened.map(drop).map_err(|error| error.to_string())
     });

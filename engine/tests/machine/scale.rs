@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 use varve_engine::db::{Db, Options, WriteBatch};
 use varve_types::{KeyRange, RangeRequest};
 

@@ -8,10 +8,11 @@ mod commands;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner};
 use tempfile::TempDir;
-use varve_engine::backend::compressed::{self, Compression};
-use varve_engine::backend::{Applied, registry};
+use varve_engine::backend::Applied;
 use varve_engine::btree;
+use varve_engine::compression::compressed::{self, Compression};
 use varve_engine::disk::{Disk, SimDisk};
+use varve_engine::engines::registry;
 use varve_engine::mvcc::{
     BatchOptions, CommandLimits, CommandResponse, CompactBudget, DeletionLimits, Reply, Store,
 };

@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use varve_engine::backend::compressed::wrap;
-use varve_engine::backend::conformance::Random;
 use varve_engine::backend::{self, Applied, Compression, TreeId};
+use varve_engine::compression::compressed::wrap;
+use varve_engine::conformance::Random;
 use varve_engine::db::{Db, Options};
 use varve_engine::disk::{Disk, SimDisk};
 use varve_engine::mvcc::{SnapshotSink, SnapshotSource, Store};

@@ -7,7 +7,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 use varve_engine::disk::SimDisk;
 
 use crate::system::{Failed, Logged, Model, System, new_disk, random_command, random_update};

@@ -8,7 +8,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use varve_engine::backend::BackendError;
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 use varve_engine::disk::SimDisk;
 use varve_engine::disk::sim::{Fault, FaultOn};
 use varve_engine::mvcc::MvccError;

@@ -12,9 +12,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use varve_engine::backend::conformance::Random;
 use varve_engine::backend::{Applied, Upkeep, VacuumExtent};
 use varve_engine::btree::{Btree, Options};
+use varve_engine::conformance::Random;
 use varve_engine::disk::sim::{Fault, FaultOn};
 use varve_engine::disk::{Disk, OpenMode, SimDisk};
 use varve_engine::mvcc::{BatchOptions, MvccError, Store};

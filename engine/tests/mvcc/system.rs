@@ -5,11 +5,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use varve_engine::backend::conformance::Random;
-use varve_engine::backend::memory::Memory;
-use varve_engine::backend::{Applied, Backend, compressed};
+use varve_engine::backend::{Applied, Backend};
 use varve_engine::btree::{Btree, Options};
+use varve_engine::compression::compressed;
+use varve_engine::conformance::Random;
 use varve_engine::disk::{Disk, SimDisk};
+use varve_engine::engines::memory::Memory;
 use varve_engine::mvcc::{
     BatchOptions, CompactBudget, CompressedValues, DeletionLimits, Store, View, WriteTxn,
 };

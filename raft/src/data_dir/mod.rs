@@ -324,8 +324,8 @@ mod tests {
     use std::path::Path;
 
     use varve_engine::backend::Backend;
-    use varve_engine::backend::memory::Memory;
     use varve_engine::disk::{Disk, SimDisk};
+    use varve_engine::engines::memory::Memory;
 
     use super::*;
     use crate::data_dir::member_file::tests::owner;

@@ -19,9 +19,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use varve_engine::backend::{Backend, memory};
+use varve_engine::backend::Backend;
 use varve_engine::btree;
 use varve_engine::disk::{Disk, DiskError, OpenMode};
+use varve_engine::engines::memory;
 use varve_engine::wal::Anchors;
 
 use crate::config::{Config, StoreOpener};
@@ -211,9 +212,10 @@ fn number_of(name: &str) -> Option<u64> {
 mod tests {
     use std::path::Path;
 
-    use varve_engine::backend::{self, Applied, BackendError, Options, TreeId};
+    use varve_engine::backend::{Applied, BackendError, Options, TreeId};
     use varve_engine::disk::SimDisk;
     use varve_engine::disk::psync::PsyncDisk;
+    use varve_engine::engines::registry;
     use varve_testing::programs::c_engine;
 
     use super::*;
@@ -256,9 +258,9 @@ mod tests {
     fn a_replaced_store_of_a_plugin_engine_is_deleted_only_after_its_last_reader_closes() {
         let folder = tempfile::tempdir().unwrap();
         let text = include_str!("../../../engine/c/template.c");
-        let engine = backend::load_library(&c_engine(folder.path(), "mine", text)).unwrap();
+        let engine = registry::load_library(&c_engine(folder.path(), "mine", text)).unwrap();
         let opener = move |path: &Path| {
-            backend::open_store(engine, &PsyncDisk::new(), path, &Options::default())
+            registry::open_store(engine, &PsyncDisk::new(), path, &Options::default())
         };
         let disk = Arc::new(PsyncDisk::new());
         let files = StoreFiles::new(folder.path().to_owned(), disk, Arc::new(opener));

@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::Receiver;
-use varve_engine::backend::{Backend, CheckpointReason, memory};
+use varve_engine::backend::{Backend, CheckpointReason};
+use varve_engine::engines::memory;
 use varve_engine::pipeline::{CheckpointPolicy, Checkpointer, Position, StoreOwner, UpkeepTask};
 use varve_types::ApiError;
 

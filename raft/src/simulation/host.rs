@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use varve_engine::backend::compressed::{self, Compression};
 use varve_engine::backend::{self, Backend, Direction};
 use varve_engine::btree::{self, Btree};
+use varve_engine::compression::compressed::{self, Compression};
 use varve_engine::disk::sim::{Fault, FaultOn, Rng};
 use varve_engine::disk::{Disk, SimDisk};
 use varve_engine::mvcc::{LATEST, UNDO_LOG};

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use varve_engine::backend::Backend;
-use varve_engine::backend::memory::Memory;
+use varve_engine::engines::memory::Memory;
 use varve_engine::mvcc::{IncrementSink, SnapshotSink, SnapshotSource, Store, View};
 use varve_types::ApiError;
 

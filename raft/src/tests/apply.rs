@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use varve_engine::backend::memory::Memory;
 use varve_engine::btree::{Btree, Options};
 use varve_engine::disk::SimDisk;
+use varve_engine::engines::memory::Memory;
 use varve_engine::mvcc::{CommandResponse, Store};
 use varve_types::{
     ApiError, Command, LeaseGrantRequest, MAX_REPLY_BYTES, PutRequest, Quota, RangeRequest,

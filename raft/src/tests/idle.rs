@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use varve_engine::backend::Backend;
-use varve_engine::backend::memory::Memory;
 use varve_engine::disk::SimDisk;
+use varve_engine::engines::memory::Memory;
 use varve_engine::pipeline::{Next, Task};
 use varve_engine::wal::WalConfig;
 use varve_types::{Command, LeaseGrantRequest, PutRequest};

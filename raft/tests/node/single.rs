@@ -4,9 +4,9 @@ use crate::common::{Cluster, TIMEOUT, command, propose, put, read, value, wait};
 use std::path::Path;
 use std::sync::Arc;
 
-use varve_engine::backend::memory::Memory;
 use varve_engine::disk::sim::{Fault, FaultOn};
 use varve_engine::disk::{Disk, OpenMode};
+use varve_engine::engines::memory::Memory;
 use varve_engine::mvcc::{CommandResponse, View};
 use varve_raft::{Config, InitialCluster, NoTransport, Node};
 use varve_types::{ApiError, Command, DeleteRangeRequest, MemberAttributes, Quota};

@@ -16,10 +16,11 @@ use std::sync::Arc;
 use crate::common::{put, read, wait};
 use flate2::read::GzDecoder;
 use tar::Archive;
-use varve_engine::backend::memory::Memory;
 use varve_engine::backend::{self, Backend};
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::engines::memory::Memory;
+use varve_engine::engines::registry;
 use varve_engine::mvcc::{SnapshotFileReader, SnapshotSink, Store, View};
 use varve_raft::layout::{Layout, member_dir, upgrade_step};
 use varve_raft::{Config, InitialCluster, NoTransport, Node, load_snapshot, open_stopped, restore};
@@ -105,7 +106,7 @@ fn config(data_dir: &Path) -> Config {
     let disk = Arc::new(PsyncDisk::new());
     let store_disk = Arc::clone(&disk);
     let open_store = move |path: &Path| {
-        backend::open_store("btree", &*store_disk, path, &backend::Options::default())
+        registry::open_store("btree", &*store_disk, path, &backend::Options::default())
     };
     let url = "http://127.0.0.1:28380";
     Config {
@@ -154,7 +155,7 @@ fn data_directories_and_snapshots_of_earlier_releases_open_with_all_their_data()
             let frozen = Config {
                 disk: Arc::new(FrozenDisk),
                 open_store: Arc::new(|path| {
-                    backend::open_store("btree", &FrozenDisk, path, &backend::Options::default())
+                    registry::open_store("btree", &FrozenDisk, path, &backend::Options::default())
                 }),
                 ..config(&path(name))
             };

@@ -13,8 +13,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep_until, timeout};
 use varve::api::{self, Credentials, Failure, code};
-use varve::metrics::{Call, Method};
 use varve::service::GivesUp;
+use varve::telemetry::metrics::{Call, Method};
 use varve_etcd_api::RangeRequest;
 use varve_types::ApiError;
 

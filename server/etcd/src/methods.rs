@@ -10,7 +10,7 @@ use varve::api::{
     self, Answer, Failure, Gate, Out, RangeReply, Requests, StreamMethod, UnaryMethod, code,
 };
 use varve::memory::Charge;
-use varve::metrics::{Call, Method};
+use varve::telemetry::metrics::{Call, Method};
 use varve_etcd_api::protobuf::range_key;
 use varve_etcd_api::{Body, HealthRequest, HealthResponse, RangeRequest, RangeStreamResponse};
 

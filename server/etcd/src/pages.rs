@@ -31,7 +31,7 @@ pub(crate) async fn answer(
     let Ok(_charge) = link.session.account.charge(REQUEST_BYTES) else {
         return replies.reset(Reason::REFUSED_STREAM);
     };
-    let is_finite = !varve::http::waits(request.uri());
+    let is_finite = !varve::frontend::http::waits(request.uri());
     let _finite = is_finite.then(|| link.finite_calls.begin());
     if run(link, request, &mut replies).await.is_err() {
         // Reset the stream, so that the client cannot mistake a partial body for a complete one.
@@ -64,12 +64,12 @@ async fn run(
         });
         BodyExt::boxed(StreamBody::new(frames))
     });
-    let answer = varve::http::answer(&link.service, request, &link.peer, link.is_plain);
+    let answer = varve::frontend::http::answer(&link.service, request, &link.peer, link.is_plain);
     let (head, mut body) = replies
         .unless_canceled(std::pin::pin!(answer))
         .await?
         .into_parts();
-    if let Some(withheld) = head.extensions.get::<varve::http::Withheld>() {
+    if let Some(withheld) = head.extensions.get::<varve::frontend::http::Withheld>() {
         return Err(Failure::new(code::UNAVAILABLE, withheld.to_string()));
     }
     replies.begin(Response::from_parts(head, ()))?;

@@ -14,8 +14,8 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout};
 use varve::api::{Failure, code};
 use varve::memory::Charge;
-use varve::metrics::{Method, add};
 use varve::service::Service;
+use varve::telemetry::metrics::{Method, add};
 use varve_etcd_api::{Body, protobuf};
 use varve_types::ApiError;
 

@@ -24,8 +24,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-use varve::metrics::Method;
 use varve::service::Service;
+use varve::telemetry::metrics::Method;
 use varve_types::ApiError;
 
 use crate::returns::{CallPrint, Visit};

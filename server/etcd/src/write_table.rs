@@ -18,8 +18,8 @@ use prost::Message;
 use tokio::time::Instant;
 use varve::api::{self, Failure, Gate, TwoStepWrite};
 use varve::memory::Charge;
-use varve::metrics::{Call, Method};
 use varve::service::BatchedWrite;
+use varve::telemetry::metrics::{Call, Method};
 use varve_etcd_api::{PutRequest, TxnRequest};
 
 use crate::call::{CallMetadata, OpenCall, reached};

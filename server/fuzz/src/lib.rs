@@ -26,7 +26,7 @@ mod time;
 use std::path::PathBuf;
 
 use tempfile::TempDir;
-use varve_engine::backend::compressed::fuzz as compressed;
+use varve_engine::compression::compressed::fuzz as compressed;
 use varve_engine::mvcc::fuzz as snapshots;
 use varve_raft::fuzz as replica;
 

@@ -5,13 +5,13 @@ use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
-use varve_engine::backend::compressed::wrap_with_deltas;
-use varve_engine::backend::memory::Memory;
 use varve_engine::backend::{Applied, Backend, Direction, Result, TreeId};
 use varve_engine::btree::page::PAGE_BYTES;
 use varve_engine::btree::{Btree, Options};
+use varve_engine::compression::compressed::wrap_with_deltas;
 use varve_engine::compression::{Packer, Unpacker};
 use varve_engine::disk::{Disk, OpenMode, SimDisk};
+use varve_engine::engines::memory::Memory;
 use varve_engine::mvcc::{BatchOptions, CompressedValues, Store};
 use varve_engine::wal::MAX_PAYLOAD_BYTES;
 use varve_engine::wal::record::{

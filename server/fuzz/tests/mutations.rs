@@ -1,6 +1,6 @@
 //! Runs each fuzz target briefly, on its seeds and on seeded mutations of them.
 
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 use varve_fuzz::TARGETS;
 
 const ROUNDS: usize = 200;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use varve_client::{ClientConfig, display, url_list};
-use varve_engine::backend;
+use varve_engine::engines::registry;
 use varve_types::counted;
 
 use crate::connection::{ConnectionFlags, SettingsError, no_prompt, text_or_variable};
@@ -66,7 +66,7 @@ struct ImportArgs {
     #[arg(long, default_value = "0", value_parser = clap::value_parser!(i64).range(0..))]
     bump_revision: i64,
     /// Storage engine of the new data directory, or the path of its shared library
-    #[arg(long, default_value = backend::default_name(), value_parser = backend::named)]
+    #[arg(long, default_value = registry::default_name(), value_parser = registry::named)]
     engine: &'static str,
 }
 
@@ -221,7 +221,7 @@ fn describe(import: &Import, imported: &Imported) -> String {
 
 fn export(args: ExportArgs) -> Result<String, MigrateError> {
     if let Some(library) = &args.engine {
-        backend::load_library(library)?;
+        registry::load_library(library)?;
     }
     let source = match (args.from, text_or_variable(args.endpoints, "ENDPOINTS")) {
         (Some(path), _) => Source::Path {

@@ -9,9 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use varve_client::url_list::plain;
-use varve_engine::backend::{self, Compression, Options, compressed};
+use varve_engine::backend::{Compression, Options};
+use varve_engine::compression::compressed;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::disk::psync::create_dirs;
+use varve_engine::engines::memory;
+use varve_engine::engines::registry;
 use varve_engine::wal::inspect::{self, Item};
 use varve_engine::wal::{MAX_KIND, is_segment_name, is_spare_name};
 use varve_raft::layout::{FIXTURES, MEMBER_DIR, RESTORING, is_file_of_log};
@@ -145,7 +148,7 @@ impl NewMember {
 
     /// Returns the absolute path of the directory, which must be missing or empty.
     fn target(&self) -> Result<PathBuf, NewMemberError> {
-        if self.engine == backend::memory::NAME {
+        if self.engine == memory::NAME {
             return Err(NewMemberError::Engine(self.engine));
         }
         let target =
@@ -181,7 +184,7 @@ pub(crate) enum Values {
 pub(crate) fn offline_config(directory: &Path, engine: &'static str, values: Values) -> Config {
     let open_store = move |path: &Path| {
         let store =
-            backend::open_uncompressed(engine, &PsyncDisk::new(), path, &Options::default())?;
+            registry::open_uncompressed(engine, &PsyncDisk::new(), path, &Options::default())?;
         if compressed::deltas_setting(engine)?.unwrap_or(values == Values::Deltas) {
             return compressed::wrap_with_deltas(store);
         }
@@ -307,7 +310,7 @@ mod tests {
         let log = folder.path().join("log");
         let member = NewMember {
             data_dir: folder.path().join("data"),
-            engine: backend::default_name(),
+            engine: registry::default_name(),
             name: "a".to_owned(),
             initial_cluster: "a=http://localhost:2380".to_owned(),
             initial_cluster_token: "token".to_owned(),

@@ -1,6 +1,8 @@
 //! The enums for flags that take one of a fixed set of values.
 
 use varve_engine::backend;
+use varve_engine::compression::compressed;
+use varve_engine::engines::registry;
 
 /// `--initial-cluster-state`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -19,7 +21,7 @@ pub struct Engine(&'static str);
 impl Engine {
     /// Returns the engine with this name. The error lists the available names.
     pub fn named(text: &str) -> Result<Self, String> {
-        let known = backend::named(text);
+        let known = registry::named(text);
         known.map(Self).map_err(|error| error.to_string())
     }
 
@@ -36,13 +38,13 @@ impl Engine {
     /// Returns the engine's setting `deltas`. An invalid one counts as absent, because opening the
     /// store reports it.
     pub(crate) fn deltas(self) -> Option<bool> {
-        backend::compressed::deltas_setting(self.0).ok().flatten()
+        compressed::deltas_setting(self.0).ok().flatten()
     }
 }
 
 impl Default for Engine {
     fn default() -> Self {
-        Self(backend::default_name())
+        Self(registry::default_name())
     }
 }
 

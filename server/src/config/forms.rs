@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use varve_client::{Endpoint, url_list};
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 
 use super::{AutoCompaction, ClusterState, Config, Console, Invocation, LogLevel, join, load};
 use crate::telemetry::logging::Output;

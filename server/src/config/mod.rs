@@ -265,7 +265,7 @@ fn finish(config: &mut Config, given: &[&str]) -> Result<(), DefaultsError> {
 mod tests {
     use std::time::Duration;
 
-    use varve_engine::backend::conformance::Random;
+    use varve_engine::conformance::Random;
 
     use super::*;
 

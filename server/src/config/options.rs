@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use varve_client::url_list::{self, unquoted};
-use varve_engine::backend::{self, Compression};
+use varve_engine::backend::Compression;
+use varve_engine::engines::registry;
 use varve_engine::trace::MAX_TRACE_BYTES;
 use varve_raft::InitialCluster;
 use varve_types::parse_duration;
@@ -63,7 +64,7 @@ impl Setting {
     /// Returns the default value.
     pub(super) fn default(&self) -> &'static str {
         match self.default {
-            "{engine}" => backend::default_name(),
+            "{engine}" => registry::default_name(),
             text => text,
         }
     }

@@ -1,4 +1,4 @@
 //! Readers of the store's history that outlast a single request: watches and paginated range reads.
 
 pub(crate) mod paging;
-pub mod watch;
+pub(crate) mod watch;

@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::time::sleep;
-use varve_engine::backend::{BackendError, memory};
+use varve_engine::backend::BackendError;
+use varve_engine::engines::memory;
 use varve_raft::{Damaged, Healing, Membership, RaftError};
 
 use crate::config::Config;

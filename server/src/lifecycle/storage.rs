@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use varve_engine::backend::{self, Compression, Options, compressed};
+use varve_engine::backend::{Compression, Options};
+use varve_engine::compression::compressed;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::disk::unsynced::UnsyncedDisk;
 use varve_engine::disk::uring::UringDisk;
+use varve_engine::engines::registry;
 use varve_engine::trace::{Recorder, TraceOptions};
 use varve_raft::StoreOpener;
 
@@ -69,7 +71,7 @@ impl Storage {
     ) -> StoreOpener {
         let disk = Arc::clone(&self.disk);
         Arc::new(move |path| {
-            let mut store = backend::open_uncompressed(
+            let mut store = registry::open_uncompressed(
                 engine.with_settings(),
                 &*disk,
                 path,

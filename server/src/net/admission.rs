@@ -16,9 +16,9 @@ use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::WARNING_INTERVAL;
 
 /// Limit for connections to the peer port that have not completed the member handshake.
-pub const MAX_UNIDENTIFIED_PEERS: usize = 64;
+pub(crate) const MAX_UNIDENTIFIED_PEERS: usize = 64;
 /// Limit for connections to the port for metrics and health checks.
-pub const MAX_METRICS_CLIENTS: usize = 32;
+pub(crate) const MAX_METRICS_CLIENTS: usize = 32;
 
 /// The open connections of a port.
 #[derive(Debug)]

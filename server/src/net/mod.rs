@@ -1,5 +1,5 @@
 //! The parts that all ports share: listeners, the limit of open connections, and TLS.
 
-pub mod admission;
+pub(crate) mod admission;
 pub(crate) mod socket;
 pub(crate) mod tls;

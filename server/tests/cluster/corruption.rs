@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::common::{self, Cluster, Member, get, put, wait_until};
-use varve_engine::backend::{Backend, registry};
+use varve_engine::backend::Backend;
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::engines::registry;
 use varve_engine::mvcc::{BatchOptions, LATEST, Store};
 use varve_types::PutRequest;
 

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 
 use crate::common::damage::{
     assert_three_started_voters, files, flip, known, says, wait_healed, wait_published,

@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::hmac;
 use serde_json::Value;
-use varve_engine::backend::memory::Memory;
+use varve_engine::engines::memory::Memory;
 use varve_engine::mvcc::{SnapshotFileReader, SnapshotSink, Store};
 
 use super::versions::snapshot_with_auth;

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use varve_client::tls::{Connector, Stream};
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 use varve_raft::NodeHandle;
 
 use crate::findings;

@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use crate::common::{self, Cluster, all};
 use varve_client::{Answer, Client, ClientConfig, ClientError};
-use varve_engine::backend::conformance::Random;
 use varve_engine::backend::{self, Backend};
+use varve_engine::conformance::Random;
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::engines::registry;
 use varve_engine::mvcc::Store;
 use varve_types::{
     CompactionRequest, Compare, CompareTarget, DeleteRangeRequest, PutRequest, RequestOp,
@@ -175,7 +176,7 @@ fn check(cluster: &Cluster, place: &str) {
     assert_eq!(stores.len(), 1, "{place}: {stores:?}");
     let options = backend::Options::default();
     let disk = PsyncDisk::new();
-    let opened = backend::open_store("btree", &disk, &stores[0], &options);
+    let opened = registry::open_store("btree", &disk, &stores[0], &options);
     let backend: Arc<dyn Backend> = opened.unwrap_or_else(|error| panic!("{place}: {error}"));
     let checked = backend.check();
     checked.unwrap_or_else(|error| panic!("{place}: {error}"));

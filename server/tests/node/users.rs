@@ -1,6 +1,6 @@
 //! Users and roles: each request is checked, and nothing outside the grants is read or changed.
 
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 use varve_protocol::{
     AuthenticateRequest, AuthenticateResponse, Empty, Flags, LeaseListResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse, Reply,

@@ -460,7 +460,7 @@ mod tests {
             "--lease=7f ",
             "--from-key ",
         ];
-        let mut random = varve_engine::backend::conformance::Random::new(1);
+        let mut random = varve_engine::conformance::Random::new(1);
         let mut taken = 0;
         let mut refused = 0;
         for _ in 0..100_000 {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 use itertools::Itertools;
 use varve_engine::backend::Settings;
-use varve_engine::backend::compressed::DELTAS;
+use varve_engine::compression::compressed::DELTAS;
 use varve_harness::duration::parse_duration;
 use varve_harness::{Error, Result};
 

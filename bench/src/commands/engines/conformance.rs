@@ -5,8 +5,10 @@ use std::time::Instant;
 
 use clap::Args;
 use varve_engine::backend::conformance::{Suite, Traits};
-use varve_engine::backend::{self, Options, library};
+use varve_engine::backend::{self, Options};
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::engines::library;
+use varve_engine::engines::registry;
 use varve_harness::files::temporary_folder;
 use varve_harness::{Error, Result};
 
@@ -35,7 +37,7 @@ pub(crate) fn run(args: &ConformanceArgs) -> Result<bool> {
     require(!backend::names().contains(&&*args.engine), rule)?;
     let name = c_engines::load(&args.engine)?;
     let open =
-        |path: &Path| backend::open_store(name, &PsyncDisk::new(), path, &Options::default());
+        |path: &Path| registry::open_store(name, &PsyncDisk::new(), path, &Options::default());
     let traits = Traits {
         durable: true,
         max_key_bytes: library::MAX_KEY_BYTES,

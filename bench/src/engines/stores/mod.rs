@@ -16,7 +16,9 @@ mod varve;
 use std::path::Path;
 
 use itertools::Itertools;
-use varve_engine::backend::{self, Settings, library};
+use varve_engine::backend::{self, Settings};
+use varve_engine::engines::library;
+use varve_engine::engines::registry;
 use varve_harness::{Error, Result};
 
 use super::c_engines::{self, WIREDTIGER};
@@ -137,7 +139,7 @@ pub(crate) fn open_fitted(
     }
     let below = revisioned(engine);
     let loaded = c_engines::load(&format!("{}{settings}", below.unwrap_or(engine)))?;
-    let fitted = budget.fit(loaded, |setting| backend::takes_setting(loaded, setting));
+    let fitted = budget.fit(loaded, |setting| registry::takes_setting(loaded, setting));
     let store = match below {
         Some(_) => varve::open_revisioned(&fitted, path, args)?,
         None => varve::open_map(&fitted, path, args)?,

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use varve_engine::backend::memory::Memory;
 use varve_engine::backend::{
     Applied, Backend, BackendError, Batch, CheckReport, Direction, MAX_TREES, Snapshot, Stats,
     TreeId,
 };
 use varve_engine::disk::{Disk, OpenMode};
+use varve_engine::engines::memory::Memory;
 
 type Opener = Arc<dyn Fn(&Path) -> Result<Arc<dyn Backend>, BackendError> + Send + Sync>;
 type Checkpoint = Arc<Mutex<Option<Arc<dyn Snapshot>>>>;

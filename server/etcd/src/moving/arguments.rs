@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use varve_client::url_list;
-use varve_engine::backend;
+use varve_engine::engines::registry;
 use varve_migrate::connection::{
     ConnectionFlags, DEFAULT_ENDPOINT, SettingsError, text_or_variable,
 };
@@ -37,7 +37,7 @@ pub(super) enum MoveCommand {
         #[command(flatten)]
         host: HostArgs,
         /// Storage engine of the new member, or the path of its shared library
-        #[arg(long, default_value = backend::default_name(), value_parser = backend::named)]
+        #[arg(long, default_value = registry::default_name(), value_parser = registry::named)]
         engine: &'static str,
     },
     /// Ends etcd's writes, lets the copies on all hosts finish, and waits until Varve serves

@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempPath;
 use varve::config::Called;
-use varve_engine::backend;
+use varve_engine::engines::registry;
 use varve_migrate::in_place::RESERVE_BYTES;
 use varve_migrate::inquiry::{self, Answer, Inquiry};
 use varve_migrate::service;
@@ -64,7 +64,7 @@ pub(super) fn run(access: &Access, args: &PrepareArgs) -> Result<()> {
             unit.host = host.clone();
             unit.check_restart(&staged)
         };
-        let engine = backend::default_name();
+        let engine = registry::default_name();
         let revision = copy::run(access, &host, engine, Replacer::Prepare, &mut check_again)?;
         if unit.pause_if_sealed()? {
             unit.replace(staged)?;

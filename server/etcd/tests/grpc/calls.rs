@@ -3,7 +3,7 @@
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use varve::metrics::Method;
+use varve::telemetry::metrics::Method;
 use varve_client::tls::{ClientTls, Connector};
 use varve_etcd_api::*;
 

@@ -6,10 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use varve_client::{Client, ClientConfig, ClientError};
-use varve_engine::backend::{self, Backend, BackendError, Options};
+use varve_engine::backend::{Backend, BackendError, Options};
 use varve_engine::btree;
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::engines::library;
+use varve_engine::engines::registry;
 use varve_engine::mvcc::{SnapshotFileReader, SnapshotSink, Store};
 use varve_raft::layout::{LOCK_FILE, Layout, member_dir};
 use varve_raft::{Config, MEMBER_FILE, RaftError, engine_of, open_stopped, recover_stopped};
@@ -103,17 +105,17 @@ fn stopped(
         let options = Options::default();
         let open = move |path: &Path| {
             // A restored member records its engine only at its first start.
-            let engine = backend::engine_of(path).unwrap_or_else(|| engine.clone());
+            let engine = varve_engine::engines::engine_of(path).unwrap_or_else(|| engine.clone());
             // An engine name that was read from a file must never load a shared library.
-            if backend::library::is_path(&engine) || backend::named(&engine).is_err() {
+            if library::is_path(&engine) || registry::named(&engine).is_err() {
                 return Err(BackendError::WrongEngine {
                     path: path.to_owned(),
                     owner: engine,
-                    requested: backend::default_name().to_owned(),
+                    requested: registry::default_name().to_owned(),
                 });
             }
             if engine == btree::NAME {
-                return backend::open_store(&engine, &FrozenDisk, path, &options);
+                return registry::open_store(&engine, &FrozenDisk, path, &options);
             }
             // Open a copy of the store, because engines other than the B+tree write to their files
             // when they open them.
@@ -123,7 +125,7 @@ fn stopped(
                 offset: 0,
                 source,
             })?;
-            backend::open_store(&engine, &PsyncDisk::new(), &copy, &options)
+            registry::open_store(&engine, &PsyncDisk::new(), &copy, &options)
         };
         Config {
             wal_dir: wal_dir.map(Path::to_owned),
@@ -133,7 +135,7 @@ fn stopped(
         }
     };
     let engine = engine_of(&config(String::new()));
-    let engine = engine.unwrap_or_else(|| backend::default_name().to_owned());
+    let engine = engine.unwrap_or_else(|| registry::default_name().to_owned());
     let (store, left_out) = open_member(&config(engine))?;
     Ok(Opened {
         store,
@@ -167,7 +169,7 @@ impl Loading {
     fn new(scratch: &Path) -> Result<Self> {
         let path = scratch.join("store");
         let backend =
-            backend::open_store(btree::NAME, &PsyncDisk::new(), &path, &Options::default())?;
+            registry::open_store(btree::NAME, &PsyncDisk::new(), &path, &Options::default())?;
         Ok(Self {
             sink: SnapshotSink::new(Arc::clone(&backend))?,
             backend,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use varve_engine::backend::Backend;
-use varve_engine::backend::memory::Memory;
+use varve_engine::engines::memory::Memory;
 use varve_engine::mvcc::{BatchOptions, CompactBudget, SnapshotSource};
 use varve_raft::{Loaded, Restored};
 use varve_types::KeyRange;

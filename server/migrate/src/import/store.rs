@@ -345,7 +345,7 @@ pub(crate) fn event(change: ChangeKey, kv: &KeyValue) -> EventRef<'_> {
 pub(super) mod tests {
     use std::path::Path;
 
-    use varve_engine::backend::memory::Memory;
+    use varve_engine::engines::memory::Memory;
     use varve_types::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
 
     use super::*;

@@ -91,7 +91,7 @@ impl LiveCopy {
         lock: CopyLock,
         may_go_on: &dyn Fn() -> Result<()>,
     ) -> Result<(Self, Vec<String>)> {
-        if engine == varve_engine::backend::memory::NAME {
+        if engine == varve_engine::engines::memory::NAME {
             refuse!("engine {engine} stores nothing on disk, so it cannot take etcd's data");
         }
         let backend = open_store_to_restore(&config_of(dir, engine))?;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use varve_engine::backend::{self, Backend, Direction, Options};
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::engines::registry;
 use varve_engine::mvcc::Store;
 use varve_migrate::new_member::NewMember;
 use varve_migrate::{Export, Exported, Import, Imported, MigrateError, Source};
@@ -33,7 +34,7 @@ pub fn settings(from: &Path, data_dir: &Path) -> Import {
         wal_dir: None,
         member: NewMember {
             data_dir: data_dir.to_owned(),
-            engine: backend::default_name(),
+            engine: registry::default_name(),
             name: "default".to_owned(),
             initial_cluster: format!("default={url}"),
             initial_cluster_token: "etcd-cluster".to_owned(),
@@ -57,8 +58,8 @@ pub fn open(data_dir: &Path) -> Store {
     let disk = Arc::new(PsyncDisk::new());
     let opener_disk = Arc::clone(&disk);
     let open = move |path: &Path| -> backend::Result<Arc<dyn Backend>> {
-        backend::open_store(
-            backend::default_name(),
+        registry::open_store(
+            registry::default_name(),
             &*opener_disk,
             path,
             &Options::default(),

@@ -11,7 +11,7 @@ mod source;
 mod testing;
 
 pub(crate) use feed::Feed;
-pub use hub::Hub;
+pub(crate) use hub::Hub;
 pub(crate) use interest::OwnedRange;
 pub(crate) use quiet::QuietReport;
 pub(crate) use source::EventSource;

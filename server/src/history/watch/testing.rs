@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use varve_engine::backend::Applied;
-use varve_engine::backend::memory::Memory;
+use varve_engine::engines::memory::Memory;
 use varve_engine::mvcc::{BatchOptions, EventBatch, LiveEvents, Store};
 use varve_types::{Command, PutRequest};
 

@@ -207,7 +207,7 @@ fn form_or_promise(own: &Own, nodes: &BTreeMap<u64, &Candidate>) -> Decision {
 mod tests {
     use std::collections::BTreeSet;
 
-    use varve_engine::backend::conformance::Random;
+    use varve_engine::conformance::Random;
     use varve_raft::{Member, Membership};
 
     use super::*;

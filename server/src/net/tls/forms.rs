@@ -13,7 +13,7 @@ use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{ClientConfig, Error};
 use varve_client::tls::files::{certificates, private_key};
 use varve_client::tls::{ClientTls, Connector, TlsFiles, TlsPolicy, Trust};
-use varve_engine::backend::conformance::Random;
+use varve_engine::conformance::Random;
 
 use super::{Acceptor, open};
 use crate::config::{Config, Port};

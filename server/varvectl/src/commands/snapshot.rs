@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use varve_client::{Client, ClientError};
-use varve_engine::backend;
+use varve_engine::engines::registry;
 use varve_migrate::new_member::NewMember;
 use varve_migrate::output::Output;
 use varve_migrate::{EtcdSnapshotStatus, Import, location, mistaken};
@@ -265,9 +265,9 @@ pub(super) fn restore_to(args: &SnapshotRestoreArgs) -> CtlResult<Restored> {
         );
     }
     let engine = match &args.engine {
-        Some(name) => backend::named(name)
+        Some(name) => registry::named(name)
             .map_err(|error| CtlError::bad_args(format!("--engine: {error}")))?,
-        None => backend::default_name(),
+        None => registry::default_name(),
     };
     let data_dir = match &args.data_dir {
         Some(directory) => PathBuf::from(directory),

@@ -8,7 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use varve_client::{Client, ClientConfig};
-use varve_engine::backend;
+use varve_engine::engines::registry;
 use varve_migrate::new_member::NewMember;
 
 use super::cli::BackupArgs;
@@ -52,7 +52,7 @@ pub(super) async fn run(args: &BackupArgs, session: &V2Session) -> CtlResult {
         wal_dir: args.backup_wal_dir.as_ref().map(PathBuf::from),
         member: NewMember {
             data_dir: backup_dir.clone(),
-            engine: backend::default_name(),
+            engine: registry::default_name(),
             initial_cluster: {
                 let urls = member.peer_urls.iter();
                 let pairs = urls.map(|url| format!("{}={url}", member.name));

@@ -20,6 +20,8 @@ use itertools::Itertools;
 use serde_json::{Value, json};
 use varve_engine::backend::{self, Backend, Bounds, Options};
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::engines::library;
+use varve_engine::engines::registry;
 use varve_engine::trace::{Call, MAX_VALUE_BYTES, Trace};
 use varve_harness::files::temporary_folder;
 use varve_harness::interrupt::unless_interrupted;
@@ -171,7 +173,7 @@ pub(crate) async fn run(args: &ReplayArgs) -> Result<bool> {
     // Check the names first, so that a typo is reported before a long trace is read. Two libraries
     // may have the same name or need different C++ runtimes, so none is loaded here.
     let is_library = |name: &str| {
-        backend::library::is_path(name) || c_engines::is_named(backend::Settings::split(name).0)
+        library::is_path(name) || c_engines::is_named(backend::Settings::split(name).0)
     };
     let mut names = args.engines.iter().filter(|it| !is_library(it));
     names.try_for_each(|it| c_engines::load(it).map(drop))?;
@@ -311,7 +313,7 @@ fn open(args: &ReplayArgs, row: &str, folder: &Path) -> Result<(Arc<dyn Backend>
     let limit = args.memory_mib.map(|mib| u64::from(mib) << 20);
     // The size of the store is not known yet, so assume that it exceeds the memory limit.
     let budget = Budget::new(args.cache_mib, limit, limit.map_or(0, |_| u64::MAX));
-    let fitted = budget.fit(engine, |setting| backend::takes_setting(engine, setting));
+    let fitted = budget.fit(engine, |setting| registry::takes_setting(engine, setting));
     std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
     let backend = backend::open(&fitted, &PsyncDisk::new(), folder, &Options::default());
     let backend = backend.map_err(|error| Error::failed(row, error))?;

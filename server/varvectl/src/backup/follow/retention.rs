@@ -139,7 +139,7 @@ fn remove_unfinished(directory: &Path) -> CtlResult {
 mod tests {
     use std::sync::Arc;
 
-    use varve_engine::backend::memory::Memory;
+    use varve_engine::engines::memory::Memory;
     use varve_engine::mvcc::{SnapshotFileWriter, SnapshotSource, Store};
 
     use super::*;

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::json;
-use varve_engine::backend::{Backend, compressed};
+use varve_engine::backend::Backend;
 use varve_engine::btree::inspect::Inspector;
 use varve_engine::btree::{Btree, Options};
+use varve_engine::compression::compressed;
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::mvcc::{MvccError, Store, is_outdated};
 use varve_engine::wal::inspect;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::wal::inspect::{Item, walk};
-use varve_engine::{backend, btree};
+use varve_engine::btree;
 use varve_raft::inspect::summary;
 use varve_raft::layout::{LOCK_FILE, Layout, member_dir};
 
@@ -91,7 +91,8 @@ impl InspectTarget {
     /// Returns why the store cannot be inspected, if it belongs to another engine than the B+tree.
     pub(super) fn other_engine(&self) -> Option<String> {
         let path = self.store.as_ref().unwrap_or(&self.path);
-        let engine = backend::engine_of(path).filter(|engine| engine != btree::NAME)?;
+        let engine =
+            varve_engine::engines::engine_of(path).filter(|engine| engine != btree::NAME)?;
         Some(format!(
             "{} belongs to the engine {engine:?}, and inspect reads only stores of --engine btree",
             path.display()
@@ -141,7 +142,8 @@ fn store_of(directory: &Path, names: &[String], wal: Option<&Path>) -> Option<Pa
         .rfind(|name| name.starts_with("store-") && name.ends_with(".db"));
     let embedded = names.iter().find(|name| *name == "tree.btree");
     let is_store = |name: &&String| {
-        name.starts_with("tree.") && backend::engine_of(&directory.join(name)).is_some()
+        name.starts_with("tree.")
+            && varve_engine::engines::engine_of(&directory.join(name)).is_some()
     };
     let embedded = embedded.or_else(|| names.iter().find(is_store));
     newest.or(embedded).map(|name| directory.join(name))

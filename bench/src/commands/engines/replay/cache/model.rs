@@ -328,7 +328,7 @@ fn transition(key: &[u8], from: Option<ValueId>, to: Option<ValueId>) -> TapeCal
 
 #[cfg(test)]
 mod tests {
-    use varve_engine::backend::memory::Memory;
+    use varve_engine::engines::memory::Memory;
 
     use super::super::csv::CsvReader;
     use super::super::tape::TapeReader;
