@@ -1,4 +1,4 @@
-/* A storage engine for Varve, as a shared library in C or C++: version 2. Version 1 loads too.
+/* A storage engine for Varve, as a shared library in C or C++: version 2.
  *
  * The library defines the constant `varve_engine`. `varve --engine ./mine.so` loads it, and never
  * unloads it. The engine is one ordered map of byte strings. Varve adds batches, the write-ahead
@@ -105,11 +105,11 @@ typedef struct {
     /* Optional, may be NULL: returns the number of keys in a view, for the integrity check. */
     uint64_t (*count)(void *db, void *view);
 
-    /* Optional, may be NULL, since version 2: like `view`, but reads of this view fill no cache.
+    /* Optional, may be NULL: like `view`, but reads of this view fill no cache.
      * The scrub scans all of it once a day, so that the engine verifies its files. */
     int (*scrub_view)(void *db, void **view, varve_error *error);
 
-    /* Optional, may be NULL, since version 2: takes the place of `open` if settings follow the path,
+    /* Optional, may be NULL: takes the place of `open` if settings follow the path,
      * as in `--engine ./mine.so:a=1:b=2`. No name repeats. It refuses an unknown name or a wrong value
      * with EINVAL and a text. It must accept `cache_mib`, the size of its cache if it has one, because
      * the benchmarks give that to all engines. */

@@ -30,6 +30,10 @@ fn a_missing_or_incompatible_engine_library_is_rejected_with_a_remedy() {
         (c_engine(folder, "unlinked", unlinked), "absent"),
         (c_engine(folder, "other", "int x;"), "no `varve_engine`"),
         (
+            changed("older", "= VARVE_ENGINE_VERSION", "= 1"),
+            "version 1 of the interface, and this program has 2; build it with",
+        ),
+        (
             changed("newer", "= VARVE_ENGINE_VERSION", "= 3"),
             "version 3",
         ),
@@ -57,18 +61,15 @@ fn a_missing_or_incompatible_engine_library_is_rejected_with_a_remedy() {
 }
 
 #[test]
-fn a_library_for_c_interface_version_1_loads_and_can_report_damage() {
+fn a_library_can_report_damage() {
     let folder = tempfile::tempdir().unwrap();
     let refusal =
         "size_t at = 0;\nif (count > 1) { strcpy(error->text, \"wrong sum\"); return EBADMSG; }\n";
     let text = TEMPLATE.replace("size_t at = 0;\n", refusal);
-    // The library declares version 1 of the interface, so the invalid pointer in a later field must
-    // never be called.
-    let text = text.replace("= VARVE_ENGINE_VERSION", "= 1, .scrub_view = (void *)1");
     let library = c_engine(
         folder.path(),
-        "old",
-        &text.replace("\"template\"", "\"old\""),
+        "damaged",
+        &text.replace("\"template\"", "\"damaged\""),
     );
     let name = registry::load_library(&library).unwrap();
     let store = backend::open(name, &PsyncDisk::new(), folder.path(), &Options::default()).unwrap();

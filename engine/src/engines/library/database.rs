@@ -25,7 +25,6 @@ const AFTER_ALL_KEYS: &[u8] = &[0xff];
 
 pub(in crate::engines) struct LibraryDatabase {
     methods: &'static Methods,
-    scrub_view: Option<TakeView>,
     db: Handle,
 }
 
@@ -72,7 +71,7 @@ impl LibraryDatabase {
         folder: &Path,
         settings: &Settings,
     ) -> Fallible<Self> {
-        let Library { methods, added, .. } = library;
+        let methods = library.methods;
         let folder = CString::new(folder.as_os_str().as_bytes())?;
         let texts = settings
             .iter()
@@ -85,7 +84,7 @@ impl LibraryDatabase {
         });
         let settings: Vec<_> = settings.collect();
         let mut db = null_mut();
-        let with_settings = added.open_with_settings.filter(|_| !settings.is_empty());
+        let with_settings = methods.open_with_settings.filter(|_| !settings.is_empty());
         // SAFETY: the strings outlive the call.
         checked(|error| unsafe {
             match with_settings {
@@ -99,11 +98,7 @@ impl LibraryDatabase {
                 None => required(methods.open)(folder.as_ptr(), &raw mut db, error),
             }
         })?;
-        Ok(Self {
-            methods,
-            scrub_view: added.scrub_view,
-            db,
-        })
+        Ok(Self { methods, db })
     }
 
     fn take_view(&self, take: TakeView) -> Fallible<LibraryView> {
@@ -129,7 +124,7 @@ impl Database for LibraryDatabase {
     }
 
     fn scrub_view(&self) -> Option<Fallible<LibraryView>> {
-        self.scrub_view.map(|take| self.take_view(take))
+        self.methods.scrub_view.map(|take| self.take_view(take))
     }
 
     fn write(&self, changes: Changes) -> Fallible<()> {

@@ -49,7 +49,7 @@ type Get = unsafe extern "C" fn(Handle, Handle, Bytes, Visit, Handle, Failure) -
 type Scan =
     unsafe extern "C" fn(Handle, Handle, Bytes, Bytes, bool, Visit, Handle, Failure) -> c_int;
 
-/// The function table of interface version 1. All later versions begin with these fields.
+/// The function table of a library.
 #[repr(C)]
 pub(super) struct Methods {
     version: u32,
@@ -64,19 +64,6 @@ pub(super) struct Methods {
     pub(super) scan: Option<Scan>,
     pub(super) used_bytes: Option<unsafe extern "C" fn(Handle) -> u64>,
     pub(super) count: Option<unsafe extern "C" fn(Handle, Handle) -> u64>,
-}
-
-/// The function table of interface version 2.
-#[repr(C)]
-pub(super) struct MethodsOfVersion2 {
-    first: Methods,
-    pub(super) added: AddedMethods,
-}
-
-/// The optional fields that version 1 lacks.
-#[repr(C)]
-#[derive(Clone, Copy, Default)]
-pub(super) struct AddedMethods {
     pub(super) scrub_view: Option<TakeView>,
     pub(super) open_with_settings: Option<OpenWithSettings>,
 }

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use self::database::LibraryDatabase;
-use self::header::{AddedMethods, Methods, MethodsOfVersion2, SYMBOL, VERSION};
+use self::header::{Methods, SYMBOL, VERSION};
 use super::Wrapped;
 use crate::backend::{Backend, BackendError, Result, Settings};
 
@@ -48,7 +48,6 @@ enum InterfaceError {
 pub(super) struct Library {
     pub(super) name: &'static str,
     methods: &'static Methods,
-    added: AddedMethods,
 }
 
 impl Library {
@@ -88,15 +87,10 @@ impl Library {
     unsafe fn of(methods: *const Methods) -> std::result::Result<Self, InterfaceError> {
         // SAFETY: every version of the struct begins with its version number.
         let version = unsafe { methods.cast::<u32>().read() };
-        if !(1..=VERSION).contains(&version) {
+        if version != VERSION {
             return Err(InterfaceError::Version { version });
         }
-        let added = match version {
-            1 => AddedMethods::default(),
-            // SAFETY: the library declares version 2, whose table has this layout.
-            _ => unsafe { (*methods.cast::<MethodsOfVersion2>()).added },
-        };
-        // SAFETY: all versions begin with these fields.
+        // SAFETY: the library declares the version whose table has this layout.
         let methods = unsafe { &*methods };
         if let Some(field) = methods.first_missing() {
             return Err(InterfaceError::NullField { field });
@@ -108,11 +102,7 @@ impl Library {
             (1..=16).contains(&name.len()) && name.bytes().all(is_allowed)
         };
         match name.to_str().ok().filter(is_valid) {
-            Some(name) => Ok(Self {
-                name,
-                methods,
-                added,
-            }),
+            Some(name) => Ok(Self { name, methods }),
             None => Err(InterfaceError::InvalidName { name }),
         }
     }
@@ -123,7 +113,7 @@ impl Library {
     }
 
     pub(super) fn takes_settings(self) -> bool {
-        self.added.open_with_settings.is_some()
+        self.methods.open_with_settings.is_some()
     }
 
     /// Opens the store in the directory `path`, or creates it.
