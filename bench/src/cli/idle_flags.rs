@@ -57,9 +57,8 @@ pub(crate) fn warnings(command: &str, matches: &ArgMatches) -> Vec<String> {
         let chosen = match *argument {
             "systems" if is_given(&"installed") => None,
             "op" if is_given(&"workload") || is_given(&"property") => None,
-            "systems" => ["target", "system", "systems"].into_iter().find_map(values),
-            "engines" if command == "big" => values("row").or(values("engine")),
-            "engines" => values("only").or(values("engines")),
+            "systems" => values("system").or(values("systems")),
+            "engines" if command == "big" => values("engine"),
             other => values(other),
         };
         let names = chosen.map(|all| all.filter_map(|it| kind_of(it.to_str()?, argument)));

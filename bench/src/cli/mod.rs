@@ -296,7 +296,7 @@ impl BenchCommand {
             Self::Soak(args) => Box::pin(soak::run(args)),
             Self::Watch(args) => Box::pin(watch::run(args)),
             Self::Paper(args) => Box::pin(async { paper::run(args) }),
-            Self::Repeat(args) => Box::pin(async { repeat::run(args) }),
+            Self::Repeat(args) => Box::pin(async { repeat::run(args, &command_line()) }),
             Self::NewEngine(args) => Box::pin(async { new_engine::run(args) }),
             #[cfg(feature = "torture")]
             Self::Torture(args) => Box::pin(varve_torture::run(args.clone())),
@@ -363,9 +363,8 @@ mod tests {
 
     #[test]
     #[cfg(feature = "torture")]
-    fn every_command_line_in_past_and_current_docs_parses() {
-        let mut lines = command_lines(include_str!("../../tests/old_command_lines.txt"));
-        let old = lines.len();
+    fn every_command_line_in_the_docs_parses() {
+        let mut lines = Vec::new();
         let own = std::env::var("CARGO_MANIFEST_DIR").unwrap();
         let papers = ["papers", "papers/data"];
         let manual = ["server/docs", "server/docs/reference"];
@@ -377,7 +376,7 @@ mod tests {
                 }
             }
         }
-        assert!(old > 40 && lines.len() > old + 20);
+        assert!(lines.len() > 20);
         let properties = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&properties, "readproportion=0.5").unwrap();
         for mut line in lines {
@@ -402,7 +401,7 @@ mod tests {
             ("growth --sweep 2", "--sweep"),
             ("load --keep", "--keep"),
             ("load --read-ratio 9", "--read-ratio"),
-            ("load --target etcd --spawn 1 --etcd a --varve b", "--varve"),
+            ("load etcd --nodes 1 --etcd a --varve b", "--varve"),
             (
                 "leases --kind lock-queue --clients 5 --leases 5 --varve a",
                 "--leases",

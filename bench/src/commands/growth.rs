@@ -33,7 +33,7 @@ pub(crate) struct GrowthArgs {
     #[arg(default_values = ["varve"], value_name = "SYSTEM")]
     systems: Vec<System>,
     /// The store sizes to measure, as numbers of keys.
-    #[arg(long = "keys", alias = "sizes", value_delimiter = ',')]
+    #[arg(long = "keys", value_delimiter = ',')]
     #[arg(default_value = "100000,1000000,4000000", value_parser = some::<u32>)]
     sizes: Vec<u32>,
     /// Number of nodes in each measured cluster.

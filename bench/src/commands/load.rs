@@ -26,13 +26,11 @@ pub(crate) struct LoadArgs {
     /// The system: varve, varve-etcd, etcd, redis, nats or zookeeper, or NAME=PATH of its program.
     #[arg(default_value = "varve")]
     system: System,
-    #[arg(long, hide = true, conflicts_with = "system")]
-    target: Option<System>,
     /// Client endpoints of a running cluster.
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
     /// Start this many nodes in a temporary folder, and stop them at the end.
-    #[arg(long, alias = "spawn", conflicts_with = "endpoints")]
+    #[arg(long, conflicts_with = "endpoints")]
     nodes: Option<usize>,
     #[command(flatten)]
     pub(crate) shape: LoadShape,
@@ -47,7 +45,7 @@ pub(crate) struct LoadArgs {
 /// Measures each operation in turn and prints the results. Returns whether every answer was
 /// right and no acknowledged write is missing.
 pub(crate) async fn run(args: &LoadArgs) -> Result<bool> {
-    let system = args.target.as_ref().unwrap_or(&args.system);
+    let system = &args.system;
     let shape = &args.shape;
     system.target.check(&args.op, shape)?;
     if system.binary.is_some() && args.nodes.is_none() {

@@ -4,6 +4,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use itertools::Itertools;
 use varve_harness::{Error, Result};
 
 use crate::output::origin::{VARIABLES, differences};
@@ -12,6 +13,18 @@ use crate::runs::child;
 
 /// Flags that name files to write. `repeat` leaves them out, so that the old results stay.
 const OUTPUTS: [&str; 2] = ["--json", "--plots"];
+
+/// Flags that earlier releases accepted, each with its replacement.
+const FORMER_FLAGS: [(&str, &str); 8] = [
+    ("--target", "the systems as arguments, separated by spaces"),
+    ("--only", "the engines as arguments, separated by spaces"),
+    ("--row", "the engine as an argument"),
+    ("--spawn", "--nodes"),
+    ("--sizes", "--keys"),
+    ("--seconds", "--duration"),
+    ("--step-time", "--duration"),
+    ("--rounds", "--repeats"),
+];
 
 /// Arguments of `repeat`.
 #[derive(Debug, Clone, Args)]
@@ -27,7 +40,7 @@ pub(crate) struct RepeatArgs {
 }
 
 /// Replaces this process with the command that wrote a file of results.
-pub(crate) fn run(args: &RepeatArgs) -> Result<bool> {
+pub(crate) fn run(args: &RepeatArgs, cli: &clap::Command) -> Result<bool> {
     let result = results::read(&args.file)?;
     let origin = &result["origin"];
     let arguments = serde_json::from_value::<Vec<String>>(origin["arguments"].clone());
@@ -38,6 +51,7 @@ pub(crate) fn run(args: &RepeatArgs) -> Result<bool> {
             args.file.display()
         )));
     }
+    check_flags(cli, &arguments)?;
     let mut command = child::this_program()?;
     for name in VARIABLES {
         match origin["environment"][name].as_str() {
@@ -66,6 +80,30 @@ pub(crate) fn run(args: &RepeatArgs) -> Result<bool> {
     Err(Error::io("run", Path::new("this program"))(command.exec()))
 }
 
+/// Fails if a recorded command line has flags that its command no longer accepts, and names their
+/// replacements. The values are not parsed, because that would read the files that they name.
+fn check_flags(cli: &clap::Command, arguments: &[String]) -> Result<()> {
+    let Some(command) = cli.find_subcommand(&arguments[0]) else {
+        return Ok(());
+    };
+    let is_gone = |flag: &str| {
+        let mut given = arguments.iter().filter_map(|it| it.split('=').next());
+        let mut known = command.get_arguments().filter_map(clap::Arg::get_long);
+        given.contains(flag) && !known.contains(&flag[2..])
+    };
+    let gone = FORMER_FLAGS.iter().filter(|(flag, _)| is_gone(flag));
+    let steps = gone
+        .map(|(flag, new)| format!("instead of {flag}, give {new}"))
+        .join("; ");
+    if steps.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Usage(format!(
+        "the recorded command `varve-bench {}` has flags of an earlier release. Run it yourself: {steps}",
+        arguments.join(" ")
+    )))
+}
+
 /// Returns a command line without `--resume`, and without these flags and their values.
 pub(super) fn without_flags(arguments: Vec<String>, flags: &[&str]) -> Vec<String> {
     let mut arguments = arguments.into_iter();
@@ -87,6 +125,17 @@ mod tests {
 
     fn words(line: &str) -> Vec<String> {
         line.split(' ').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn repeat_names_the_replacement_of_each_flag_that_is_gone() {
+        let engines = clap::Command::new("engines").arg(clap::Arg::new("rounds").long("rounds"));
+        let cli = clap::Command::new("varve-bench").subcommand(engines);
+        check_flags(&cli, &words("engines btree --rounds 2")).unwrap();
+        let old = words("engines --only btree --step-time=1s --rounds 2");
+        let error = check_flags(&cli, &old).unwrap_err().to_string();
+        assert!(error.contains("instead of --only, give the engines as arguments"));
+        assert!(error.ends_with("instead of --step-time, give --duration"));
     }
 
     #[test]

@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn results_name_the_storage_engine_that_the_nodes_flags_select() {
         for (line, engine) in [
-            ("load --varve-arg=--engine=lmdb:a=1 --spawn 1", "lmdb:a=1"),
+            ("load --varve-arg=--engine=lmdb:a=1 --nodes 1", "lmdb:a=1"),
             ("load --varve-arg --engine --varve-arg redb", "redb"),
             ("load --varve-arg=--disk=psync", "btree"),
         ] {

@@ -52,7 +52,7 @@ pub(crate) struct PartArgs {
     disk: ProfileArgs,
     /// The task that this child process runs: one case of an engine benchmark, or the `load` or `work` phase
     /// of `varve-bench big`.
-    #[arg(long, alias = "trial", hide = true, requires = "store")]
+    #[arg(long, hide = true, requires = "store")]
     part: Option<String>,
     /// The folder of the store that this child process measures. It writes its result to a JSON file beside
     /// the folder.

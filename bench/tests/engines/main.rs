@@ -123,7 +123,7 @@ fn all_engines_are_benchmarked_with_the_same_operation_counts() {
 fn every_engine_is_benchmarked_under_the_revisioned_store() {
     let folder = tempfile::tempdir().unwrap();
     for name in varve_engine::backend::names() {
-        let flags = format!("--repeats 1 --in-flight 4 --step-time 0s --only varve-{name}");
+        let flags = format!("--repeats 1 --in-flight 4 --duration 0s varve-{name}");
         succeed(
             folder.path(),
             &format!("{SMALL} {flags} --json {name}.json"),
@@ -148,7 +148,7 @@ fn an_interrupted_run_can_be_resumed_and_repeated_from_its_result_file() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let file = folder.join("old.json");
-    let command = format!("{SMALL} --only btree --in-flight 1 --step-time 0s --json old.json");
+    let command = format!("{SMALL} btree --in-flight 1 --duration 0s --json old.json");
     let mut endless = bench(folder, &format!("{command} --repeats 1000"));
     let mut child = endless
         .stdout(Stdio::piped())
@@ -210,17 +210,17 @@ fn bad_input_is_refused_before_any_measurement() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("other.json"), "[]").unwrap();
     for (arguments, message) in [
-        ("engines --only btree,lmbd", "no engine \"lmbd\""),
+        ("engines btree lmbd", "no engine \"lmbd\""),
         ("engines --engine lmbd", "no engine \"varve-lmbd\""),
         ("engines --baseline lmbd", "no engine \"lmbd\""),
-        ("engines --only btree,rocksdb", "Install librocksdb-dev"),
+        ("engines btree rocksdb", "Install librocksdb-dev"),
         ("engines --threads 1,0", "--threads"),
         ("engines ./none.so", "cannot load the engine in ./none.so"),
         ("engines --value-size 100-200", "needs `engines --op`"),
         ("engines --op txn", "needs a node"),
         ("replay other.json", "other.json: line 1"),
         ("conformance btree", "name a shared library"),
-        ("big --row lmbd", "no engine \"lmbd\""),
+        ("big lmbd", "no engine \"lmbd\""),
         ("repeat other.json", "names no command"),
     ] {
         let mut command = bench(folder.path(), arguments);
@@ -236,8 +236,7 @@ fn bad_input_is_refused_before_any_measurement() {
 #[test]
 fn throughput_is_plotted_against_the_number_of_keys() {
     let folder = tempfile::tempdir().unwrap();
-    let flags =
-        "--keys 1000 --only btree --bulk --in-flight 1 --repeats 2 --json all.json --plots plots";
+    let flags = "--keys 1000 btree --bulk --in-flight 1 --repeats 2 --json all.json --plots plots";
     succeed(folder.path(), &format!("{SMALL} {flags}"));
     let result = read(&folder.path().join("all.json"));
     let csv = std::fs::read_to_string(folder.path().join("plots/update-1.csv")).unwrap();

@@ -44,7 +44,7 @@ pub(crate) struct BuildsArgs {
     #[arg(long, value_enum, value_delimiter = ',', default_value = "put,get")]
     pub(crate) op: Vec<OpMix>,
     /// Number of times that both builds are started anew.
-    #[arg(long, alias = "rounds", default_value_t = 10, value_parser = clap::value_parser!(u32).range(3..=1000))]
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(3..=1000))]
     pub(crate) repeats: u32,
     #[command(flatten)]
     pub(crate) shape: LoadShape,

@@ -162,7 +162,7 @@ pub(crate) struct EnginesArgs {
     pub(crate) repeats: u16,
     /// Time limit for each workload after the initial load, such as 2s [default: 10s for an operation mix,
     /// else none].
-    #[arg(long = "duration", alias = "step-time", conflicts_with = "settle", value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long = "duration", conflicts_with = "settle", value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) step_time: Option<Duration>,
     /// Fill the store with the engine's bulk load only, which is much faster for large sizes.
     #[arg(long)]
@@ -191,8 +191,6 @@ pub(crate) struct EnginesArgs {
     /// btree:gc_pace=3 or rocksdb:options_file=OPTIONS [default: all that are built in].
     #[arg(value_name = "ENGINE")]
     pub(crate) engines: Vec<String>,
-    #[arg(long, hide = true, value_delimiter = ',')]
-    pub(crate) only: Vec<String>,
     /// Also measure Varve's MVCC store on top of these engines, as `varve-NAME`.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) engine: Vec<String>,
@@ -361,7 +359,7 @@ impl EnginesArgs {
 
     /// Returns the engines to measure. The baseline is always one of them.
     pub(super) fn names(&self) -> Vec<String> {
-        let mut names = [&self.engines[..], &self.only].concat();
+        let mut names = self.engines.clone();
         if names.is_empty() {
             names = stores::names();
         }
@@ -448,14 +446,12 @@ pub(crate) struct BigArgs {
     pub(crate) keys: u32,
     /// The storage engine to measure, by the name that the `engines` subcommand prints.
     #[arg(default_value = "btree")]
-    engine: String,
-    #[arg(long, hide = true, conflicts_with = "engine")]
-    row: Option<String>,
+    pub(super) engine: String,
     /// Memory limit of the process with its page cache, in MiB [default: a quarter of the data].
     #[arg(long, value_name = "MIB")]
     pub(crate) memory_mib: Option<u64>,
     /// How long to measure random gets, and then random updates.
-    #[arg(long, alias = "seconds", default_value = "20s", value_parser = parse_duration)]
+    #[arg(long, default_value = "20s", value_parser = parse_duration)]
     pub(crate) duration: Duration,
     /// Make one key in this many a hot key, send half of the gets to hot keys, and print how often gets
     /// read the disk.
@@ -489,9 +485,5 @@ impl BigArgs {
     pub(super) fn budget(&self) -> Budget {
         let limit = self.child.is_limited().then(|| self.limit_bytes());
         Budget::new(Some(self.data.store.cache_mib), limit, self.data_bytes())
-    }
-
-    pub(super) fn engine(&self) -> &str {
-        self.row.as_ref().unwrap_or(&self.engine)
     }
 }

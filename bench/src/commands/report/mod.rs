@@ -41,7 +41,7 @@ pub(crate) struct ReportArgs {
     pub(crate) quick: bool,
     /// Measure each throughput of a node this many times, in interleaved runs. Error bars then span the
     /// repeats.
-    #[arg(long, alias = "rounds", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     pub(crate) repeats: u8,
     /// Skip the benchmarks that an earlier run with the same --output has finished, and keep their results.
     #[arg(long)]

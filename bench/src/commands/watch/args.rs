@@ -19,8 +19,6 @@ pub(crate) struct WatchLoadArgs {
     /// The systems: varve, varve-etcd or etcd, or NAME=PATH of its program.
     #[arg(default_value = "varve", value_name = "SYSTEM")]
     pub(crate) systems: Vec<System>,
-    #[arg(long, hide = true, value_delimiter = ',', conflicts_with = "systems")]
-    pub(crate) target: Option<Vec<System>>,
     /// Nodes of each cluster.
     #[arg(long, default_value_t = 1, value_parser = some::<usize>)]
     pub(crate) nodes: usize,
@@ -56,13 +54,9 @@ pub(crate) struct WatchLoadArgs {
 }
 
 impl WatchLoadArgs {
-    pub(super) fn systems(&self) -> &[System] {
-        self.target.as_ref().unwrap_or(&self.systems)
-    }
-
     /// Rejects invalid flag values.
     pub(super) fn check(&self) -> Result<()> {
-        for System { target, .. } in self.systems() {
+        for System { target, .. } in &self.systems {
             let rule = format!("name varve, varve-etcd or etcd, not {}", target.name());
             require(target.speaks_etcd(), &rule)?;
         }

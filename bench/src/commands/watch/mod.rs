@@ -36,7 +36,7 @@ fn next_rate(args: &WatchLoadArgs, runs: &[WatchRun]) -> Option<f64> {
 /// event once and in order.
 pub(crate) async fn run(args: &WatchLoadArgs) -> Result<bool> {
     args.check()?;
-    let programs = args.spawn.find_all(args.systems())?;
+    let programs = args.spawn.find_all(&args.systems)?;
     let parameters = json!({
         "watchers": args.watchers,
         "conns": args.conns,

@@ -34,7 +34,7 @@ use crate::runs::runner::Runner;
 pub(crate) async fn run(args: &BigArgs) -> Result<bool> {
     args.data.check()?;
     args.data.require_one_size()?;
-    crate::engines::stores::check_name(args.engine())?;
+    crate::engines::stores::check_name(&args.engine)?;
     args.child.limit_memory()?;
     match args.child.given() {
         None => unless_interrupted(measure(args)).await,
@@ -60,7 +60,7 @@ async fn measure(args: &BigArgs) -> Result<bool> {
     let mut runner = Runner::new(Some(&place), &args.output, json!({}))?;
     println!(
         "{}: {} keys of {KEY_BYTES} bytes, values of {}, {} MB; limit {} MB, page cache included",
-        args.engine(),
+        &args.engine,
         grouped(f64::from(args.keys)),
         args.data.value_size.most,
         payload / 1_000_000,
@@ -70,7 +70,7 @@ async fn measure(args: &BigArgs) -> Result<bool> {
     let cgroup = Cgroup::make(limit)?;
     let loaded: Loaded =
         child::run_part(&args.child, "part load", "load", &store, Some(&cgroup)).await?;
-    println!("{}: {}", args.engine(), loaded.engine.description);
+    println!("{}: {}", args.engine, loaded.engine.description);
     runner.warnings.extend(loaded.engine.warnings.clone());
     let size = Size::of(&store)?;
     println!(
@@ -116,7 +116,7 @@ async fn measure(args: &BigArgs) -> Result<bool> {
     runner.document = json!({
         "machine": runner.document["machine"],
         "commit": commit(),
-        "row": args.engine(),
+        "row": args.engine,
         "keys": args.keys,
         "value_size": args.data.value_size.most,
         "batch": args.data.batch,

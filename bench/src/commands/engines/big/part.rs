@@ -66,7 +66,7 @@ fn heap() -> u64 {
 /// Loads all keys into a new store in `folder`.
 pub(super) fn load(args: &BigArgs, folder: &Path) -> Result<Loaded> {
     let (mut store, engine) =
-        stores::open_engine(args.engine(), folder, &args.data.store, args.budget())?;
+        stores::open_engine(&args.engine, folder, &args.data.store, args.budget())?;
     let values = Values::new(args.data.value_size.most, args.data.compressible);
     let start = Instant::now();
     let step = args.keys.div_ceil(STEPS);
@@ -113,7 +113,7 @@ pub(super) fn work(args: &BigArgs, folder: &Path) -> Result<Worked> {
     let mut result = Worked::default();
     let start = Instant::now();
     let (mut store, _) =
-        stores::open_fitted(args.engine(), folder, &args.data.store, args.budget())?;
+        stores::open_fitted(&args.engine, folder, &args.data.store, args.budget())?;
     result.open_ms = start.elapsed().as_secs_f64() * 1e3;
     // Each process reads different keys, because those of an earlier process may be in the page
     // cache.
