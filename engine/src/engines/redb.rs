@@ -16,7 +16,10 @@ use std::error::Error;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use ::redb::{Durability, ReadOnlyTable, ReadableDatabase, ReadableTableMetadata, TableDefinition};
+use ::redb::{
+    Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, ReadableTableMetadata,
+    TableDefinition,
+};
 
 use super::{Changes, Database, Fallible, View, Wrapped};
 use crate::backend::{BackendError, Bounds, Direction, Settings, Visitor};
@@ -100,7 +103,7 @@ impl Database for Redb {
 
 impl View for ReadOnlyTable<&'static [u8], &'static [u8]> {
     fn get(&self, key: &[u8]) -> Fallible<Option<Cow<'_, [u8]>>> {
-        let value = ReadOnlyTable::get(self, key).map_err(fault)?;
+        let value = ReadableTable::get(self, key).map_err(fault)?;
         // redb lends a value as long as its guard exists, which a `Cow` cannot hold.
         Ok(value.map(|value| Cow::Owned(value.value().to_vec())))
     }
@@ -111,7 +114,7 @@ impl View for ReadOnlyTable<&'static [u8], &'static [u8]> {
         direction: Direction,
         visit: &mut Visitor<'_>,
     ) -> Fallible<()> {
-        let mut range = self.range::<&[u8]>(bounds).map_err(fault)?;
+        let mut range = self.range(bounds).map_err(fault)?;
         let mut next = || match direction {
             Direction::Forward => range.next(),
             Direction::Backward => range.next_back(),
