@@ -9,18 +9,22 @@
 //! - `generator` runs a phase of load on threads.
 //! - `output` has the tables, the files of results and the data of each [`plot`].
 //! - `runs` starts the clusters and child processes of a command, and runs its loads.
-//! - [`engines`] has the storage engines that are measured without a node.
+//! - `engines` has the storage engines that are measured without a node.
 //! - `commands` has a module for each command, and `cli` calls them.
 //! - `torture` is a crate of its own. It shares `varve-harness` with this one.
+//!
+//! Items that these docs hide serve Varve's other crates, and may change in any release.
 
 mod cli;
 mod commands;
 mod drivers;
+#[doc(hidden)]
 pub mod engines;
 mod generator;
 mod host;
 mod output;
 pub mod plot;
+#[doc(hidden)]
 pub mod random;
 mod runs;
 mod tuning;
@@ -32,6 +36,7 @@ use std::process::ExitCode;
 use tokio::runtime::Builder;
 use varve_harness::Error;
 
+#[doc(hidden)]
 pub use output::table::{Table, grouped, print_table};
 
 /// Runs the command on the command line. The exit code is 1 if it fails, finds a wrong answer, or

@@ -57,21 +57,19 @@
 //! For the store, such an exit is a crash like any other. A page that can be read, but has a wrong
 //! checksum, is an ordinary error.
 //!
-//! # Layers
+//! # Entry points
 //!
-//! Each layer builds on those below it.
+//! | to | use |
+//! |---|---|
+//! | open a store | [`Kv`] or [`Db`], with [`Options`](db::Options) |
+//! | change several keys at once | [`WriteBatch`](db::WriteBatch) or [`Transaction`](db::Transaction) |
+//! | write a storage engine | [`Database`](backend::Database), or all of [`Backend`](backend::Backend) |
+//! | test that engine | the [conformance suite](backend::conformance) |
 //!
-//! | layer | main types | purpose |
-//! |---|---|---|
-//! | [`db`] | [`Db`], [`Kv`] | the embedded database: writes go to the log, then to the store |
-//! | [`mvcc`] | [`Store`](mvcc::Store), [`View`](mvcc::View) | revisions, transactions, watch events, compaction, snapshots |
-//! | [`pipeline`] | [`Task`](pipeline::Task), [`Applier`](pipeline::Applier) | the loops around log and store: log, apply, publish, checkpoint |
-//! | [`btree`] | [`Btree`](btree::Btree) | the default engine: a B+tree and its value log in one file |
-//! | [`backend`] | [`Backend`](backend::Backend) | the trait of storage engines. It also exports the other engines, and compression |
-//! | [`wal`] | [`Wal`](wal::Wal), [`LogWriter`](wal::LogWriter) | the write-ahead log, with group commit |
-//! | [`disk`] | [`Disk`](disk::Disk) | file I/O: io_uring, plain system calls, or a simulated disk |
+//! Items that these docs hide serve Varve's other crates, and may change in any release.
+//! `ARCHITECTURE.md` describes their layers.
 //!
-//! A Varve node uses the same layers, with Raft in place of [`db`]. This crate knows nothing
+//! A Varve node uses the same log and engines, with Raft in place of [`db`]. This crate knows nothing
 //! of Raft or of sockets. It reads the wall clock only to schedule the scrub and to report the
 //! status of background jobs. The result of a command never depends on that clock.
 //!
@@ -91,8 +89,10 @@ macro_rules! debug {
     };
 }
 
+#[doc(hidden)]
 pub mod activity;
 pub mod backend;
+#[doc(hidden)]
 pub mod btree;
 #[doc(hidden)]
 pub mod buckets;
@@ -105,18 +105,24 @@ pub mod disk;
 #[doc(hidden)]
 pub mod engines;
 mod forward;
+#[doc(hidden)]
 pub mod job;
 #[doc(hidden)]
 pub mod mutations;
+#[doc(hidden)]
 pub mod mvcc;
+#[doc(hidden)]
 pub mod pipeline;
+#[doc(hidden)]
 pub mod random;
 mod sync;
 mod task;
 mod threads;
+#[doc(hidden)]
 pub mod trace;
 mod tuning;
 mod varint;
+#[doc(hidden)]
 pub mod wal;
 
 pub use db::{Db, Kv};

@@ -14,6 +14,8 @@
 //!
 //! The crate opens no sockets, and its interface has no types of raft-rs.
 //!
+//! Items that these docs hide serve Varve's other crates, and may change in any release.
+//!
 //! # Source
 //!
 //! Each module imports only those below it.
@@ -60,42 +62,64 @@ mod test_stores;
 mod tests;
 mod transport;
 mod tuning;
+#[doc(hidden)]
 pub mod v2_prefix;
 mod wire;
 
+#[doc(hidden)]
 pub use auth::{Auth, GUEST, ROOT, Role, User};
 pub use config::{CheckOthers, CheckRestored, Config, Joining, StoreOpener};
+#[doc(hidden)]
 pub use consensus::leases::LeaseTime;
+#[doc(hidden)]
 pub use consensus::proposals::MAX_PROPOSAL_BYTES;
+#[doc(hidden)]
 pub use data_dir::REMOVED_HINT;
+#[doc(hidden)]
 pub use data_dir::earlier_peers::peers_of_earlier_release;
+#[doc(hidden)]
 pub use data_dir::heal::{
     Damaged, Healing, engine_of, had_member, healed_from, set_aside, set_removed_aside,
 };
+#[doc(hidden)]
 pub use data_dir::layout;
+#[doc(hidden)]
 pub use data_dir::member_file::MEMBER_FILE;
+#[doc(hidden)]
 pub use data_dir::meta::{
     DATA_ID_RECORD, auth as stored_auth, cluster_version_in, is_auth_record,
     members as stored_members, without_token_key,
 };
 pub use error::{RaftError, is_damaged_store};
+#[doc(hidden)]
 pub use log::entry::push_command;
+#[doc(hidden)]
 pub use log::inspect;
 pub use membership::change::Change;
+#[doc(hidden)]
 pub use membership::identity;
 pub use membership::initial_cluster::{InitialCluster, InitialClusterError, parse_urls};
+#[doc(hidden)]
 pub use membership::limits::{MAX_NAME_BYTES, MAX_URL_BYTES, fitting_urls};
 pub use membership::{Member, Membership};
 pub use node::Node;
+#[doc(hidden)]
 pub use node::clock::wall_clock;
+#[doc(hidden)]
 pub use node::core_task::CoreTask;
 pub use node::handle::NodeHandle;
+#[doc(hidden)]
 pub use node::metrics::{BUCKET_BOUNDS_US, Histogram, Metrics, OPERATIONS};
+#[doc(hidden)]
 pub use node::offline::{open_stopped, recover_stopped};
+#[doc(hidden)]
 pub use node::shared::WakeCore;
+#[doc(hidden)]
 pub use node::snapshot_receiver::SnapshotReceiver;
+#[doc(hidden)]
 pub use node::watchers::{WatchProbe, Watchers};
 pub use responder::{Proposal, ReadView, Replies, Responder, Stages};
+#[doc(hidden)]
 pub use snapshot::restore::{
     Loaded, Restored, load_increment, load_increment_until, load_snapshot, open_store_to_restore,
     restore, restore_with,

@@ -10,6 +10,8 @@
 //! A node opens a data directory, starts the replica of `varve_raft` with a store of `varve_engine`, and listens
 //! on a port for clients and on one for other members. All connections share one [`service::Service`].
 //! `ARCHITECTURE.md` has the layers.
+//!
+//! Items that these docs hide serve Varve's other crates, and may change in any release.
 
 // The program, and the lifecycle of its node.
 mod gateway;
@@ -19,13 +21,17 @@ mod program;
 // The ports.
 #[doc(hidden)]
 pub mod frontend;
+#[doc(hidden)]
 pub mod peer;
 
 // The implementation of each request.
 pub mod api;
 mod history;
+#[doc(hidden)]
 pub mod login;
+#[doc(hidden)]
 pub mod members;
+#[doc(hidden)]
 pub mod memory;
 pub mod service;
 

@@ -13,6 +13,8 @@
 //! - [`warnings`] keeps the warnings that the results must repeat.
 //! - [`interrupt`] ends a run at Ctrl-C.
 //! - [`duration`] reads durations such as `1m30s` from the command line.
+//!
+//! This crate serves only Varve's own programs, so its items may change in any release.
 
 pub mod cgroup;
 pub mod conditions;

@@ -17,6 +17,8 @@
 //!
 //! `varve-bench torture` runs nodes on a [`PowerDisk`], and [`check_database`] tests any storage
 //! engine on one.
+//!
+//! Only [`check_database`] and [`check_engine`] are stable. The rest may change in any release.
 
 mod conformance;
 mod content;

@@ -13,6 +13,8 @@
 //! - `clients`, `bulk` and `watchers` use the cluster meanwhile and write into one `record`.
 //! - `verdict` checks the record at the end, with the checkers of `varve-sim`, and `report` prints
 //!   the result, with the code paths that ran (`mechanisms`).
+//!
+//! This crate serves only Varve's own programs, so its items may change in any release.
 
 mod args;
 mod bulk;

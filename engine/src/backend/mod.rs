@@ -26,10 +26,12 @@
 //! `ENGINES.md` is the guide to writing one.
 
 pub(crate) mod error;
+#[doc(hidden)]
 pub mod held;
 pub(crate) mod lookahead;
 pub(crate) mod names;
 mod released;
+#[doc(hidden)]
 pub mod scrub;
 mod settings;
 mod traits;
@@ -37,6 +39,7 @@ mod types;
 mod upkeep;
 
 pub use error::{BackendError, Result};
+#[doc(hidden)]
 pub use lookahead::Lookahead;
 pub use names::names;
 pub use released::*;

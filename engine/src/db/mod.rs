@@ -7,7 +7,7 @@
 //! - [`Keys`] are a range of keys: `a..b`, or a prefix.
 //! - [`Options`] choose the storage engine and the limits.
 //!
-//! Both databases have a [write-ahead log](crate::wal) in front of a
+//! Both databases have a write-ahead log in front of a
 //! [storage engine](crate::backend). A write returns when it is durable in the log. Checkpoints
 //! make the store durable from time to time. A lone writer logs and applies its write on its own
 //! thread, which needs 64 KiB of stack.
@@ -136,3 +136,11 @@ pub use options::Options;
 pub use pending::Pending;
 pub use revisioned::{Db, Written};
 pub use transaction::{Table, Transaction};
+
+// The types of hidden modules that the methods and options above take or return.
+#[doc(inline)]
+pub use crate::btree::Options as BtreeOptions;
+#[doc(inline)]
+pub use crate::mvcc::{CommandResponse, Limits, MvccError, MvccReport, View};
+#[doc(inline)]
+pub use crate::wal::{WalConfig, WalError, WalStats};

@@ -13,22 +13,30 @@
 use std::path::Path;
 use std::sync::Arc;
 
+#[doc(hidden)]
 pub mod align;
 mod cgroup;
 mod disk_quota;
 mod error;
 mod free_space;
+#[doc(hidden)]
 pub mod frozen;
+#[doc(hidden)]
 pub mod map;
 mod memory;
 mod mounts;
+#[doc(hidden)]
 pub mod piecewise;
+#[doc(hidden)]
 pub mod psync;
 pub mod seccomp;
 mod segment_lock;
 pub mod sigbus;
+#[doc(hidden)]
 pub mod sim;
+#[doc(hidden)]
 pub mod unsynced;
+#[doc(hidden)]
 pub mod uring;
 
 #[cfg(test)]
@@ -37,11 +45,14 @@ mod forbid;
 mod tests;
 
 pub use align::{AlignedBuf, BLOCK_BYTES};
+#[doc(hidden)]
 pub use disk_quota::available_bytes;
 pub use error::DiskError;
 pub use map::Map;
+#[doc(hidden)]
 pub use memory::memory_bytes;
 pub(crate) use memory::{cache_bytes, recent_memory_bytes};
+#[doc(hidden)]
 pub use sim::SimDisk;
 
 /// The result of disk operations.

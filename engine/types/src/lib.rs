@@ -9,6 +9,8 @@
 //! A request has the same encoding on the wire and in the Raft log, so a node copies the
 //! bytes of a client into the log without re-encoding them. Integers are little-endian
 //! with a fixed width. Byte strings have a `u32` length in front.
+//!
+//! Items that these docs hide serve Varve's other crates, and may change in any release.
 
 mod alarm;
 mod auth;

@@ -15,6 +15,8 @@
 //!
 //! `cargo test -p varve-model -- --include-ignored --nocapture` prints all counts and traces.
 //!
+//! This crate serves only Varve's own programs, so its items may change in any release.
+//!
 //! # Limits
 //! The model shares no code with Varve, so it checks the rules and not their implementation. That
 //! is the job of the simulation. It has no time, and says nothing about liveness. It has at most

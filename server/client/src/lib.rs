@@ -11,6 +11,8 @@
 //!
 //! `examples/client.rs` shows a put, a get and a watch. `session.rs`, `lock.rs` and `election.rs`
 //! show coordination.
+//!
+//! Items that these docs hide serve Varve's other crates, and may change in any release.
 #![warn(clippy::missing_errors_doc)]
 
 mod answer;
@@ -37,11 +39,13 @@ mod raw;
 mod refusal;
 mod reply;
 mod snapshot;
+#[doc(hidden)]
 pub mod socket;
 #[cfg(feature = "srv")]
 mod srv;
 pub mod tls;
 mod tuning;
+#[doc(hidden)]
 pub mod url_list;
 #[cfg(feature = "http")]
 mod v2;
@@ -51,6 +55,7 @@ pub use answer::Answer;
 // Exported for use by the node and varvectl.
 #[doc(hidden)]
 pub use backoff::Backoff;
+#[doc(hidden)]
 pub use boot_clock::boot_clock;
 pub use client::Client;
 pub use config::{ClientConfig, Endpoint};

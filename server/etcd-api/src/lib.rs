@@ -5,6 +5,8 @@
 //! type, and `new` builds a reply from Varve's own type.
 //!
 //! Source: `api/etcdserverpb`, `api/mvccpb` and `api/authpb` of `etcd-io/etcd`.
+//!
+//! Only the messages in the signatures of the crate `varve` are stable. The rest may change in any release.
 
 mod enums;
 mod field;

@@ -8,6 +8,8 @@
 //!
 //! Requests for keys have the encoding of `varve_types`, so a node can write a request's
 //! body to its log unchanged.
+//!
+//! Items that these docs hide serve Varve's other crates, and may change in any release.
 
 mod error;
 mod etcd_version;

@@ -17,6 +17,7 @@ pub(crate) mod address_space;
 mod agreement;
 mod assembly;
 mod auto_compaction;
+#[doc(hidden)]
 pub mod data_dir;
 mod disk_room;
 mod earlier_members;
@@ -25,23 +26,30 @@ mod first_start;
 mod force_new_cluster;
 pub(crate) mod formation;
 pub(crate) mod founder;
+#[doc(hidden)]
 pub mod heal;
 pub(crate) mod inquiry;
+#[doc(hidden)]
 pub mod join;
 pub mod node;
+#[doc(hidden)]
 pub mod open_files;
+#[doc(hidden)]
 pub mod orphans;
 mod own_urls;
 mod peer_hosts;
 pub(crate) mod ports;
 mod quota;
+#[doc(hidden)]
 pub mod rehearsal;
 mod restored;
 mod settings;
+#[doc(hidden)]
 pub mod standby;
 mod start;
 pub mod storage;
 mod supervision;
+#[doc(hidden)]
 pub mod systemd;
 mod takeover;
 mod trial_node;
