@@ -37,7 +37,7 @@ use tokio::runtime::Builder;
 use varve_harness::Error;
 
 #[doc(hidden)]
-pub use output::table::{Table, grouped, print_table};
+pub use output::table::{Table, grouped};
 
 /// Runs the command on the command line. The exit code is 1 if it fails, finds a wrong answer, or
 /// misses a goal, and 130 after Ctrl-C.

@@ -3,12 +3,12 @@
 use varve_engine::random;
 
 /// Hashes `x` to 64 pseudo-random bits. Distinct inputs give distinct outputs.
-pub fn hash(mut x: u64) -> u64 {
+pub(crate) fn hash(mut x: u64) -> u64 {
     random::next(&mut x)
 }
 
 /// Converts the upper bits of `bits` to a number in `[0, 1)`.
-pub fn fraction(bits: u64) -> f64 {
+pub(crate) fn fraction(bits: u64) -> f64 {
     (bits >> 11) as f64 / (1_u64 << 53) as f64
 }
 

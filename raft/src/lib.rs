@@ -121,8 +121,8 @@ pub use node::watchers::{WatchProbe, Watchers};
 pub use responder::{Proposal, ReadView, Replies, Responder, Stages};
 #[doc(hidden)]
 pub use snapshot::restore::{
-    Loaded, Restored, load_increment, load_increment_until, load_snapshot, open_store_to_restore,
-    restore, restore_with,
+    Loaded, Restored, load_increment_until, load_snapshot, open_store_to_restore, restore,
+    restore_with,
 };
 pub use status::Status;
 pub use transport::{

@@ -130,7 +130,7 @@ pub fn log_tail(log: &Path) -> String {
 /// A listener can still bind the address while this socket is open. That matters because the socket
 /// can outlive its drop: a child process that another thread is starting holds a copy until its
 /// `exec`.
-pub fn reserve(address: SocketAddr) -> io::Result<TcpSocket> {
+pub(crate) fn reserve(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = match address {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,

@@ -8,10 +8,10 @@ use crate::workload::corpus::WriteCounts;
 use crate::workload::value::ValueSize;
 
 /// Bytes of a key.
-pub const KEY_BYTES: usize = 19;
+pub(crate) const KEY_BYTES: usize = 19;
 
 /// Minimum bytes of a value: the size of its header, which identifies the key and the version of the value.
-pub const MIN_VALUE_SIZE: usize = 8;
+pub(crate) const MIN_VALUE_SIZE: usize = 8;
 
 /// A key.
 pub type Key = [u8; KEY_BYTES];
@@ -61,7 +61,7 @@ pub(crate) fn shuffle(order: &mut [u32], seed: u64) {
 }
 
 /// Makes and checks values.
-pub struct Values {
+pub(crate) struct Values {
     pool: Vec<u8>,
     sizes: ValueSize,
     /// The updates of each key so far, if the values are real.
@@ -70,7 +70,7 @@ pub struct Values {
 
 impl Values {
     /// Prepares values of `size` bytes, random or made of text.
-    pub fn new(size: usize, compressible: bool) -> Self {
+    pub(crate) fn new(size: usize, compressible: bool) -> Self {
         Self::of_sizes(size.into(), compressible)
     }
 
@@ -106,7 +106,7 @@ impl Values {
     }
 
     /// Returns the bytes of the longest value.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.sizes.most
     }
 
@@ -124,7 +124,7 @@ impl Values {
     }
 
     /// Appends the value of key `number` after update `round`. Round 0 is the initial load.
-    pub fn push(&self, number: u32, round: u32, out: &mut Vec<u8>) {
+    pub(crate) fn push(&self, number: u32, round: u32, out: &mut Vec<u8>) {
         self.push_version(number, round, round, out);
     }
 
@@ -154,7 +154,7 @@ impl Values {
     }
 
     /// Returns whether `value` is the value of key `number` after update `round`.
-    pub fn is(&self, number: u32, round: u32, value: &[u8]) -> bool {
+    pub(crate) fn is(&self, number: u32, round: u32, value: &[u8]) -> bool {
         let is_rest = |rest: &[u8]| match self.sizes.corpus {
             Some(corpus) => rest.split_first_chunk().is_some_and(|(version, object)| {
                 (corpus.version(number, u32::from_le_bytes(*version))).is(object)
@@ -167,7 +167,7 @@ impl Values {
     }
 
     /// Returns the key number and the update round from the header of `value`.
-    pub fn parse(value: &[u8]) -> Option<(u32, u32)> {
+    pub(crate) fn parse(value: &[u8]) -> Option<(u32, u32)> {
         let (number, rest) = value.split_first_chunk::<4>()?;
         let (round, _) = rest.split_first_chunk::<4>()?;
         Some((u32::from_le_bytes(*number), u32::from_le_bytes(*round)))

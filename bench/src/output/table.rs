@@ -70,7 +70,7 @@ impl Table {
 }
 
 /// Prints `rows` as a Markdown table, the header first. The first `left` columns name the rows.
-pub fn print_table(rows: &[impl AsRef<[String]>], left: usize) {
+pub(crate) fn print_table(rows: &[impl AsRef<[String]>], left: usize) {
     print!("{}", table(rows, left));
 }
 

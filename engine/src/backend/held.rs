@@ -16,17 +16,17 @@ use crate::forward::forward;
 
 /// The number of snapshots that readers hold.
 #[derive(Debug, Clone, Default)]
-pub struct HeldCount(Arc<AtomicU64>);
+pub(crate) struct HeldCount(Arc<AtomicU64>);
 
 /// A snapshot that is included in the count of held snapshots until it is dropped.
-pub struct Held<S> {
+pub(crate) struct Held<S> {
     state: Arc<S>,
     count: HeldCount,
 }
 
 impl HeldCount {
     /// Wraps `state` in a snapshot that is counted until it is dropped.
-    pub fn hold<S: Snapshot>(&self, state: Arc<S>) -> Held<S> {
+    pub(crate) fn hold<S: Snapshot>(&self, state: Arc<S>) -> Held<S> {
         self.0.fetch_add(1, Ordering::Relaxed);
         Held {
             state,
@@ -35,7 +35,7 @@ impl HeldCount {
     }
 
     /// Returns the number of snapshots held now.
-    pub fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }

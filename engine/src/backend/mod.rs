@@ -26,8 +26,7 @@
 //! `ENGINES.md` is the guide to writing one.
 
 pub(crate) mod error;
-#[doc(hidden)]
-pub mod held;
+pub(crate) mod held;
 pub(crate) mod lookahead;
 pub(crate) mod names;
 mod released;
@@ -43,7 +42,8 @@ pub use error::{BackendError, Result};
 pub use lookahead::Lookahead;
 pub use names::names;
 pub use released::*;
-pub use scrub::{Damage, DamageLog, ScrubStats, ScrubStep, Scrubber};
+pub(crate) use scrub::DamageLog;
+pub use scrub::{Damage, ScrubStats, ScrubStep, Scrubber};
 pub use settings::Settings;
 pub use traits::{Backend, Batch, Read, Snapshot};
 pub(crate) use traits::{first_key, put_with_copy};
@@ -52,4 +52,5 @@ pub use types::{
     Applied, Bounds, CheckReport, Direction, Encoding, Entry, Header, Headers, Keep, MAX_TREES,
     Original, Peek, PeekVisitor, Stats, Sums, TreeId, VacuumExtent, ValueStats, Visitor, is_empty,
 };
-pub use upkeep::{CheckpointPace, CheckpointReason, Upkeep};
+pub(crate) use upkeep::CheckpointPace;
+pub use upkeep::{CheckpointReason, Upkeep};

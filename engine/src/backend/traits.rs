@@ -139,7 +139,7 @@ pub trait Backend: Send + Sync {
     }
 
     /// Whether the engine needs a checkpoint, for example to free pages. `has_time` says that a
-    /// checkpoint would not slow down writers now: see [`CheckpointPace`](super::CheckpointPace).
+    /// checkpoint would not slow down writers now.
     fn wants_checkpoint(&self, _has_time: bool) -> bool {
         false
     }

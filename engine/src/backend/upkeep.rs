@@ -37,14 +37,14 @@ pub enum CheckpointReason {
 /// Decides when a checkpoint that only frees pages would hardly slow down writers. The checkpoint
 /// thread owns it.
 #[derive(Debug, Clone, Copy)]
-pub struct CheckpointPace {
+pub(crate) struct CheckpointPace {
     ended: Instant,
     took: Duration,
 }
 
 impl CheckpointPace {
     /// Starts as if a checkpoint had just been made.
-    pub fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self {
             ended: now,
             took: Duration::ZERO,
@@ -52,19 +52,19 @@ impl CheckpointPace {
     }
 
     /// Notes a checkpoint that began at `started` and ended at `now`.
-    pub fn note(&mut self, started: Instant, now: Instant) {
+    pub(crate) fn note(&mut self, started: Instant, now: Instant) {
         self.ended = now;
         self.took = now.saturating_duration_since(started);
     }
 
     /// Returns how long ago the last checkpoint ended.
-    pub fn since(&self, now: Instant) -> Duration {
+    pub(crate) fn since(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.ended)
     }
 
     /// Whether enough time has passed since the last checkpoint, relative to that checkpoint's
     /// duration, for another one to be cheap.
-    pub fn has_time(&self, now: Instant) -> bool {
+    pub(crate) fn has_time(&self, now: Instant) -> bool {
         self.since(now) >= FREEING_CHECKPOINT_INTERVAL.max(self.took * FREEING_CHECKPOINT_FACTOR)
     }
 }

@@ -7,7 +7,7 @@ use std::ops::{Deref, DerefMut};
 pub const BLOCK_BYTES: usize = 4096;
 
 /// Rounds `length` up to whole blocks.
-pub const fn round_up(length: usize) -> usize {
+pub(crate) const fn round_up(length: usize) -> usize {
     length.next_multiple_of(BLOCK_BYTES)
 }
 
@@ -27,7 +27,7 @@ pub(super) const fn kernel_pages(
 }
 
 /// Whether a write of `buf` at `offset` can bypass the page cache.
-pub fn is_aligned(buf: &[u8], offset: u64) -> bool {
+pub(crate) fn is_aligned(buf: &[u8], offset: u64) -> bool {
     (buf.as_ptr() as usize).is_multiple_of(BLOCK_BYTES)
         && buf.len().is_multiple_of(BLOCK_BYTES)
         && offset.is_multiple_of(BLOCK_BYTES as u64)

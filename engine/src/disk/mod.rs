@@ -13,8 +13,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub mod align;
+pub(crate) mod align;
 mod cgroup;
 mod disk_quota;
 mod error;

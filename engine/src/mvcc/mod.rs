@@ -11,10 +11,10 @@
 //! |---|---|---|
 //! | [`META`] | a short name | the store's own state, and records of the layers above |
 //! | [`LATEST`] | user key | the live record, with its value |
-//! | [`DEAD`] | user key | the tombstone of a deleted key, until it is compacted |
+//! | `DEAD` | user key | the tombstone of a deleted key, until it is compacted |
 //! | [`UNDO_LOG`] | revision | the change: its key, hash and size of the store after it, and the record it replaced |
-//! | [`LEASES`], [`LEASED`] | | leases and their keys |
-//! | [`TIMES`] | revision | the time at which it was written |
+//! | `LEASES`, `LEASED` | | leases and their keys |
+//! | `TIMES` | revision | the time at which it was written |
 //!
 //! Invariants:
 //! - A user key is in at most one of LATEST and DEAD.
@@ -97,7 +97,8 @@ pub use txn::CompressedValues;
 pub use upgrade::is_outdated;
 pub use usage::{always_grows, may_grow};
 pub(crate) use validate::has_long_key;
-pub use validate::{MAX_KEY_BYTES, validate, validate_range, validate_read_txn};
+pub(crate) use validate::validate_read_txn;
+pub use validate::{MAX_KEY_BYTES, validate, validate_range};
 pub use versions::KeyVersionVisitor;
 pub use view::{LiveSums, View};
 pub use write::OperationCounts;
@@ -107,12 +108,12 @@ pub const META: TreeId = TreeId(0);
 /// The tree with the newest version of each live key.
 pub const LATEST: TreeId = TreeId(1);
 /// The tree with the tombstones of keys whose deletion is not compacted yet.
-pub const DEAD: TreeId = TreeId(2);
+pub(crate) const DEAD: TreeId = TreeId(2);
 /// The tree with all changes by revision, each with the record that it replaced.
 pub const UNDO_LOG: TreeId = TreeId(3);
 /// The tree with the leases, by id.
-pub const LEASES: TreeId = TreeId(4);
+pub(crate) const LEASES: TreeId = TreeId(4);
 /// The tree that indexes the keys of each lease.
-pub const LEASED: TreeId = TreeId(5);
+pub(crate) const LEASED: TreeId = TreeId(5);
 /// The tree with the timestamps of revisions. It differs between members.
-pub const TIMES: TreeId = TreeId(6);
+pub(crate) const TIMES: TreeId = TreeId(6);

@@ -180,12 +180,6 @@ impl Store {
         self.survey.is_pending()
     }
 
-    /// Whether [`Store::tidy`] has work to do, or has precomputed results for a large deletion,
-    /// which a dropped batch would discard.
-    pub fn has_upkeep(&self) -> bool {
-        !self.survey.is_empty() || self.compaction_pending() || self.backend.vacuums()
-    }
-
     /// Whether [`WriteTxn::compact_step`] has work to do.
     pub fn compaction_pending(&self) -> bool {
         if self.state.has_pieces {

@@ -80,7 +80,7 @@ pub fn validate_range(range: &RangeRequest<'_>) -> Result<()> {
 ///
 /// # Errors
 /// Returns the errors of [`validate`].
-pub fn validate_read_txn(txn: &TxnRequest<'_>, limits: &Limits) -> Result<()> {
+pub(crate) fn validate_read_txn(txn: &TxnRequest<'_>, limits: &Limits) -> Result<()> {
     check_op_counts(txn, limits.max_txn_ops)?;
     check_txn(txn)
 }

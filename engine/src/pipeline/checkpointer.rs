@@ -125,7 +125,7 @@ impl Checkpointer {
     }
 
     /// Notes a checkpoint at `covered` that took from `started` to `now`.
-    pub fn made(&mut self, started: Instant, now: Instant, covered: Position) {
+    pub(crate) fn made(&mut self, started: Instant, now: Instant, covered: Position) {
         self.pace.note(started, now);
         self.covered = covered;
     }

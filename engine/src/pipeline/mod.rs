@@ -21,5 +21,5 @@ pub use crate::tuning::BATCHES_PER_MAINTENANCE_STEP;
 pub use applier::{Applier, Machine};
 pub use checkpointer::{CheckpointPolicy, Checkpointer, Position};
 pub use scrub::Scrub;
-pub use truncator::Truncator;
+pub(crate) use truncator::Truncator;
 pub use upkeep::{StoreOwner, UpkeepTask};

@@ -14,7 +14,7 @@ use crate::tuning::{
 
 /// Decides how much a truncation step truncates, and when the next one follows.
 #[derive(Debug, Default)]
-pub struct Truncator {
+pub(crate) struct Truncator {
     /// The log position and step size in bytes of the previous file truncation step, or `None` if no file is
     /// being shrunk. The step size doubles while the log is idle.
     last: Option<(Position, u64)>,
@@ -27,7 +27,7 @@ impl Truncator {
     ///
     /// # Errors
     /// Returns the errors of `truncate`.
-    pub fn step<E>(
+    pub(crate) fn step<E>(
         &mut self,
         position: Position,
         truncate: impl FnOnce(u64) -> Result<bool, E>,

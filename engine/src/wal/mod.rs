@@ -45,11 +45,12 @@ pub use log::{Committed, EarlyRelease, Wal};
 pub use reader::WalReader;
 pub use record::{FIRST_MAX_PAYLOAD_BYTES, MAX_GROUP_BYTES, MAX_KIND, MAX_PAYLOAD_BYTES};
 pub use recovery::Recovered;
-pub use scrub::{LogScrub, LogScrubStep};
+pub(crate) use scrub::{LogScrub, LogScrubStep};
 pub use segment::{is_segment_name, is_spare_name};
 pub(crate) use segment_pool::GROWING_FREE_DIVISOR;
 pub use stats::{Histogram, WalStats};
-pub use types::{Case, FIRST_LSN, Identity, Lsn};
+pub(crate) use types::FIRST_LSN;
+pub use types::{Case, Identity, Lsn};
 pub use writer::{Completion, LogQueue, LogRequest, LogWriter};
 
 /// Options of a log.

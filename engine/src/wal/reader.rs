@@ -71,7 +71,7 @@ impl WalReader {
     ///
     /// # Errors
     /// Returns the errors of [`WalReader::read`].
-    pub fn read_into(&self, lsn: Lsn, payload: &mut Vec<u8>) -> Result<u8> {
+    pub(crate) fn read_into(&self, lsn: Lsn, payload: &mut Vec<u8>) -> Result<u8> {
         let end = self.shared.end_lsn.load(Ordering::Acquire);
         let Some(segment) = self.shared.segment_of(lsn).filter(|_| lsn < end) else {
             return Err(self.out_of_range(lsn, end));

@@ -14,7 +14,7 @@ use crate::disk::AlignedBuf;
 /// The progress of a scrub pass, which verifies the checksums of all log segments, including the
 /// active one.
 #[derive(Debug, Default)]
-pub struct LogScrub {
+pub(crate) struct LogScrub {
     /// The position up to which the current scrub pass has verified the log.
     lsn: Lsn,
     /// The checksum of the last verified record, to which the next record must chain. `None` at the start
@@ -27,16 +27,16 @@ pub struct LogScrub {
 
 /// The result of one scrub step.
 #[derive(Debug, Default)]
-pub struct LogScrubStep {
+pub(crate) struct LogScrubStep {
     /// Bytes read.
-    pub read_bytes: u64,
+    pub(crate) read_bytes: u64,
     /// Whether the scrub pass has ended. The next step begins a new one.
-    pub is_finished: bool,
+    pub(crate) is_finished: bool,
     /// The damage or the read error, if there was one. The scrub pass continues with the next
     /// segment.
-    pub damage: Option<WalError>,
+    pub(crate) damage: Option<WalError>,
     /// The log position of the corruption or read error, if this scrub step found one.
-    pub lsn: Lsn,
+    pub(crate) lsn: Lsn,
 }
 
 /// A log position, and the error found there.
@@ -58,7 +58,7 @@ impl LogScrub {
     }
 
     /// Continues the scrub pass by about `budget` bytes, within one segment.
-    pub fn step(&mut self, log: &WalReader, budget: u64) -> LogScrubStep {
+    pub(crate) fn step(&mut self, log: &WalReader, budget: u64) -> LogScrubStep {
         let mut step = LogScrubStep::default();
         let Some((segment, end)) = self.segment(log) else {
             *self = Self::default();
@@ -174,9 +174,10 @@ fn damaged(segment: &Segment, lsn: Lsn, what: &'static str) -> WalError {
     }
 }
 
+#[cfg(test)]
 impl WalReader {
     /// Returns the bytes of the log before its active segment.
-    pub fn sealed_bytes(&self) -> u64 {
+    pub(crate) fn sealed_bytes(&self) -> u64 {
         let segments = self.shared.segments();
         let (start, _) = self.range();
         segments

@@ -1,11 +1,11 @@
 //! Positions in the log, its owner, and the findings of a recovery.
 
 /// A position in the log: a byte offset in the stream of all records ever written. A new log
-/// starts at [`FIRST_LSN`].
+/// starts at `FIRST_LSN`.
 pub type Lsn = u64;
 
 /// The first position of a new log. 0 is not a position.
-pub const FIRST_LSN: Lsn = 4096;
+pub(crate) const FIRST_LSN: Lsn = 4096;
 
 /// The owner of a log. Opening a log with another identity fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -52,7 +52,7 @@ pub fn cluster_id(member_ids: impl IntoIterator<Item = u64>) -> u64 {
 ///
 /// A member of the former cluster that still runs has a different cluster id, so the two histories
 /// cannot mix.
-pub fn restored_cluster_id(cluster_id: u64, backup: &[u8]) -> u64 {
+pub(crate) fn restored_cluster_id(cluster_id: u64, backup: &[u8]) -> u64 {
     let mut hash = Sha1::new();
     hash.update(cluster_id.to_be_bytes());
     hash.update(backup);

@@ -111,7 +111,7 @@ impl Membership {
     }
 
     /// Returns whether this alarm is raised for this member.
-    pub fn has_alarm(&self, member_id: u64, kind: AlarmKind) -> bool {
+    pub(crate) fn has_alarm(&self, member_id: u64, kind: AlarmKind) -> bool {
         self.alarms.contains(&Alarm { member_id, kind })
     }
 

@@ -438,7 +438,7 @@ fn judge_values(ledger: &Ledger, operations: &[Operation]) -> Result<(), String>
 }
 
 /// Returns the number of the operation that put a value.
-pub fn number_of(value: &[u8]) -> Option<u64> {
+pub(crate) fn number_of(value: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(value.get(..8)?.try_into().ok()?))
 }
 

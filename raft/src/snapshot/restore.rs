@@ -85,15 +85,6 @@ pub fn load_snapshot<R: Read>(
     Ok(sink.finish()?)
 }
 
-/// Loads an incremental snapshot into the store of [`restore_with`], after its base.
-pub fn load_increment<R: Read>(
-    config: &Config,
-    backend: &Arc<dyn Backend>,
-    file: &mut SnapshotFileReader<R>,
-) -> Result<SnapshotInfo, RaftError> {
-    load_increment_until(config, backend, file, None)
-}
-
 /// Loads an incremental snapshot into the store of `restore_with`, after its base. If
 /// [`until`](IncrementSink::until) is set, loads only the changes up to that revision.
 pub fn load_increment_until<R: Read>(

@@ -194,7 +194,7 @@ pub(crate) fn offline_config(directory: &Path, engine: &'static str, values: Val
 }
 
 /// Returns the entries that a node has made in its data directory or its log's directory.
-pub fn files_of_node(dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn files_of_node(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let is_nodes = |path: &PathBuf| {
         let is_folder = path.is_dir() && NODE_FOLDERS.iter().any(|name| path.ends_with(name));
         is_folder || is_file_of_log(path)

@@ -17,7 +17,7 @@ pub const VERSION: u8 = 1;
 /// Size of a frame header in bytes.
 pub const HEADER_SIZE: usize = 24;
 /// Bytes by which the body of a request frame may exceed `--max-request-bytes`, as in etcd.
-pub const REQUEST_OVERHEAD: usize = 512 * 1024;
+pub(crate) const REQUEST_OVERHEAD: usize = 512 * 1024;
 /// Target size in bytes of the body of a reply frame. A server splits a longer reply into several frames.
 pub const REPLY_CHUNK: usize = 1024 * 1024;
 /// Default maximum size in bytes of a reply frame that a client accepts. It is far above the server's target
@@ -52,7 +52,7 @@ impl Flags {
     }
 
     /// Returns the flags for these bits, or `None` if an undefined bit is set.
-    pub fn from_bits(bits: u16) -> Option<Self> {
+    pub(crate) fn from_bits(bits: u16) -> Option<Self> {
         (bits & !Self::ALL == 0).then_some(Self(bits))
     }
 

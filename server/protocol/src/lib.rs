@@ -26,11 +26,12 @@ pub use error::{ErrorCode, FrameError, RequestError, WireError};
 pub use etcd_version::{ETCD_VERSION, EtcdVersion};
 pub use frame::{
     DEFAULT_PEER_LIMIT, DEFAULT_REPLY_LIMIT, Decoder, Flags, Frame, FrameHeader, HEADER_SIZE,
-    MAGIC, OwnedFrame, REPLY_CHUNK, REQUEST_OVERHEAD, Step, VERSION, begin_frame, encode_frame,
-    finish_frame, first_encoded,
+    MAGIC, OwnedFrame, REPLY_CHUNK, Step, VERSION, begin_frame, encode_frame, finish_frame,
+    first_encoded,
 };
 pub use message::*;
+pub(crate) use reply::encode_snapshot_part;
 pub use reply::{
     EventsWriter, RangeWriter, encode_connection_error, encode_error, encode_get_reply,
-    encode_put_reply, encode_reply, encode_snapshot_part, encode_stream_part, encode_watch,
+    encode_put_reply, encode_reply, encode_stream_part, encode_watch,
 };

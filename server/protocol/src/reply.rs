@@ -85,7 +85,7 @@ pub fn encode_get_reply(
 }
 
 /// Appends a chunk of a snapshot. The last one has [`Flags::END`].
-pub fn encode_snapshot_part(
+pub(crate) fn encode_snapshot_part(
     out: &mut Vec<u8>,
     request_id: u64,
     header: &ResponseHeader,

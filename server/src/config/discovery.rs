@@ -65,7 +65,7 @@ pub(super) enum DiscoveryConflict {
 
 impl Discovery {
     /// Returns whether the node looks for members before its first start.
-    pub fn is_set(&self) -> bool {
+    pub(crate) fn is_set(&self) -> bool {
         !self.url.is_empty() || !self.endpoints.is_empty() || !self.srv.is_empty()
     }
 

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use varve_client::display::{HIDDEN, message, without_secrets};
 
 /// Exit code for an invalid command line.
-pub const EXIT_FLAGS: u8 = 2;
+pub(crate) const EXIT_FLAGS: u8 = 2;
 
 /// Exit code of a node that could not start.
-pub const EXIT_START: u8 = 1;
+pub(crate) const EXIT_START: u8 = 1;
 
 /// Why the settings cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +47,7 @@ impl ConfigError {
     }
 
     /// Returns the exit code of the process.
-    pub fn exit_code(&self) -> u8 {
+    pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::Flag(_) => EXIT_FLAGS,
             _ => EXIT_START,

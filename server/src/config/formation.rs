@@ -49,7 +49,7 @@ pub(super) enum JoinFlagError {
 
 impl Formation {
     /// Returns whether `--join` was given.
-    pub fn is_set(&self) -> bool {
+    pub(crate) fn is_set(&self) -> bool {
         self.host.is_some() || !self.urls.is_empty()
     }
 

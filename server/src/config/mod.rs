@@ -41,7 +41,8 @@ pub(crate) use choices::ValueForm;
 pub use choices::{ClusterState, Console, Disk, Engine};
 pub use compaction::AutoCompaction;
 pub use discovery::Discovery;
-pub use error::{ConfigError, EXIT_FLAGS, EXIT_START};
+pub use error::ConfigError;
+pub(crate) use error::EXIT_START;
 pub use formation::Formation;
 pub(crate) use gateway::GatewayConfig;
 pub(crate) use http::normal as normal_host;
@@ -49,14 +50,16 @@ pub use http::{HttpAccess, LocalNames};
 pub use node::Config;
 pub use port::Port;
 pub use tls::{PortTls, TlsSettings};
-pub use urls::{Scheme, Url, join};
+pub(crate) use urls::Scheme;
+pub use urls::{Url, join};
 use varve_client::url_list::unquoted;
 use varve_migrate::location::{self, LocationError};
 use varve_protocol::EtcdVersion;
 use varve_raft::InitialCluster;
 
 use crate::memory::{fitting_connections, fitting_watches, memory_bytes};
-pub use crate::telemetry::logging::LogLevel;
+pub use crate::telemetry::audit::AuditOptions;
+pub use crate::telemetry::logging::{LogLevel, LogOptions, Output, RotationOptions};
 
 /// The result of parsing the command line.
 #[derive(Debug)]

@@ -82,7 +82,7 @@ pub(super) enum TlsConflict {
 
 impl PortTls {
     /// Returns whether the node generates a self-signed certificate at startup.
-    pub fn is_self_signed(&self) -> bool {
+    pub(crate) fn is_self_signed(&self) -> bool {
         self.auto_tls && self.files.cert.is_none()
     }
 
@@ -197,7 +197,7 @@ fn check_advertised(flag: &str, advertised: &[Url], listens: &[&Url]) -> Option<
 
 impl TlsSettings {
     /// Returns the accepted versions and cipher suites.
-    pub fn policy(&self) -> Result<TlsPolicy, TlsError> {
+    pub(crate) fn policy(&self) -> Result<TlsPolicy, TlsError> {
         TlsPolicy::parse(&self.min_version, &self.max_version, &self.cipher_suites)
     }
 }

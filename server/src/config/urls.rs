@@ -14,7 +14,7 @@ const MAX_SOCKET_PATH: usize = 107;
 
 /// The protocol of a URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Scheme {
+pub(crate) enum Scheme {
     /// No encryption: `http` or `unix`.
     Http,
     /// TLS: `https` or `unixs`.
@@ -97,17 +97,17 @@ impl Url {
     }
 
     /// Parses a list [as scripts build it](plain), and sorts it as etcd does.
-    pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
+    pub(crate) fn parse_list(text: &str) -> Result<Vec<Self>, String> {
         sorted(plain(text).split(',').map(Self::parse))
     }
 
     /// Parses a list of URLs for clients, which may name Unix sockets.
-    pub fn parse_client_list(text: &str) -> Result<Vec<Self>, String> {
+    pub(crate) fn parse_client_list(text: &str) -> Result<Vec<Self>, String> {
         sorted(plain(text).split(',').map(Self::parse_client))
     }
 
     /// Returns the file of a Unix socket.
-    pub fn socket_file(&self) -> Option<&Path> {
+    pub(crate) fn socket_file(&self) -> Option<&Path> {
         UnixUrl::parse(&self.text).map(|url| Path::new(url.path))
     }
 
@@ -117,7 +117,7 @@ impl Url {
     }
 
     /// Returns the scheme.
-    pub fn scheme(&self) -> Scheme {
+    pub(crate) fn scheme(&self) -> Scheme {
         self.scheme
     }
 
@@ -150,7 +150,7 @@ impl Url {
     }
 
     /// Returns the address to listen on. The host must be an IP address or `localhost`.
-    pub fn bind_address(&self) -> Result<SocketAddr, String> {
+    pub(crate) fn bind_address(&self) -> Result<SocketAddr, String> {
         let ip = if self.host == "localhost" {
             IpAddr::V4(Ipv4Addr::LOCALHOST)
         } else {

@@ -73,7 +73,7 @@ pub enum DataDirError {
 
 /// A data directory that is locked by this process.
 #[derive(Debug)]
-pub struct DataDir {
+pub(crate) struct DataDir {
     path: PathBuf,
     /// The open file that holds the exclusive lock on the data directory. The kernel releases the
     /// lock when the process exits for any reason.
@@ -90,7 +90,8 @@ impl Drop for DataDir {
 
 impl DataDir {
     /// Creates the directory if it is missing, upgrades its layout, and locks it.
-    pub fn open(path: &Path) -> Result<Self, DataDirError> {
+    #[cfg(test)]
+    fn open(path: &Path) -> Result<Self, DataDirError> {
         Self::open_with_log_in(path, None)
     }
 
@@ -179,13 +180,13 @@ impl DataDir {
     }
 
     /// Returns whether a member has been created in this directory.
-    pub fn has_member(&self) -> bool {
+    pub(crate) fn has_member(&self) -> bool {
         let directory = self.path.join(MEMBER_DIR);
         directory.join(varve_raft::MEMBER_FILE).exists()
     }
 
     /// Returns the path.
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 }

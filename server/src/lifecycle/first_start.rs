@@ -4,7 +4,7 @@ use varve_raft::{Damaged, InitialClusterError, Joining, Member};
 
 /// How a node without a data directory starts.
 #[derive(Debug)]
-pub enum FirstStart {
+pub(crate) enum FirstStart {
     /// The node forms a new cluster with the other members.
     Form,
     /// The node forms a new cluster as its only member, with this token.
@@ -17,13 +17,13 @@ pub enum FirstStart {
 
 /// A member that has run before and lost its data directory.
 #[derive(Debug, PartialEq, Eq)]
-pub struct LostMember {
+pub(crate) struct LostMember {
     /// The cluster id and member id that this node had before it lost its data.
-    pub damaged: Damaged,
+    pub(crate) damaged: Damaged,
     /// The reason why the member's data counts as lost, for logs and errors.
-    pub reason: String,
+    pub(crate) reason: String,
     /// Peer URLs of the cluster's other members, which may be missing from `--initial-cluster`.
-    pub others: Vec<String>,
+    pub(crate) others: Vec<String>,
 }
 
 /// Returns whether the member has run before. A member publishes its client URLs after its first

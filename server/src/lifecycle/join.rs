@@ -14,7 +14,7 @@ use varve_raft::{Damaged, InitialCluster, Member};
 
 use crate::config::{ClusterState, Config};
 use crate::lifecycle::first_start::{EarlierStarts, JoinError, has_run};
-pub use crate::lifecycle::first_start::{FirstStart, LostMember};
+pub(crate) use crate::lifecycle::first_start::{FirstStart, LostMember};
 use crate::lifecycle::formation;
 use crate::lifecycle::peer_hosts::with_urls_of;
 use crate::lifecycle::ports::Ports;

@@ -7,7 +7,7 @@ use rustix::process::{WaitOptions, wait};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Reaps all child processes if this is process 1. The node itself starts no processes.
-pub async fn reap() {
+pub(crate) async fn reap() {
     if std::process::id() != 1 {
         return;
     }

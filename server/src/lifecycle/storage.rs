@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use varve_engine::backend::{Compression, Options};
+use varve_engine::backend::Options;
 use varve_engine::compression::compressed;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::disk::unsynced::UnsyncedDisk;
@@ -49,16 +49,6 @@ impl Storage {
             ),
         }
         Self { disk, fallback }
-    }
-
-    /// Returns a function that opens stores of `engine`. They store deltas if the engine's
-    /// settings say so.
-    pub fn opener(&self, engine: Engine, compression: Compression) -> StoreOpener {
-        let values = match engine.deltas() {
-            Some(true) => ValueForm::Dense,
-            _ => ValueForm::Single(compression),
-        };
-        self.recording_opener(engine, values, None)
     }
 
     /// Returns a function that opens stores of `engine`, and records the calls of the first store

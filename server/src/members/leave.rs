@@ -57,7 +57,7 @@ struct LeaveState {
 impl Leave {
     /// Promises to stay while member `id` leaves. Returns false if this member is leaving
     /// itself.
-    pub fn promise(&self, id: u64, now: Instant) -> bool {
+    pub(crate) fn promise(&self, id: u64, now: Instant) -> bool {
         let mut state = self.state.lock();
         if !state.is_leaving {
             state.promised = Some((id, now));

@@ -15,7 +15,7 @@ pub(crate) use directory::{Directory, JoinTarget, LookupError, is_of_this_host};
 pub(crate) use features::{Features, UPGRADE_ADVICE, Wishes, check_follows};
 pub(crate) use former_cluster::{FormerCluster, is_restored, was_always_alone};
 pub use leave::Leave;
-pub use notice::StandbyNotice;
+pub(crate) use notice::StandbyNotice;
 pub(crate) use presence::Presence;
 
 /// A node without data, as it describes itself to the others.

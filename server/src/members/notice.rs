@@ -10,7 +10,7 @@ use super::Candidate;
 
 /// Why a node is on standby.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StandbyCause {
+pub(crate) enum StandbyCause {
     /// The member is damaged and waits to be replaced.
     Healing {
         /// The damaged member's id.
@@ -24,15 +24,15 @@ pub enum StandbyCause {
 
 /// The state that a node on standby reports.
 #[derive(Debug)]
-pub struct StandbyNotice {
+pub(crate) struct StandbyNotice {
     /// The member's name.
-    pub name: String,
+    pub(crate) name: String,
     /// The cluster's id.
-    pub cluster_id: u64,
+    pub(crate) cluster_id: u64,
     /// The member id under which this node will join its cluster, or 0 if it is not known yet.
-    pub member_id: u64,
+    pub(crate) member_id: u64,
     /// The reason why the member does not serve clients yet, such as corrupt data that awaits repair.
-    pub cause: StandbyCause,
+    pub(crate) cause: StandbyCause,
     /// The state that this node reports to other nodes while it forms or joins a cluster with `--join`.
     candidate: Mutex<Option<Candidate>>,
     waits_for: Mutex<String>,
@@ -42,7 +42,7 @@ pub struct StandbyNotice {
 
 impl StandbyNotice {
     /// Describes a member that heals.
-    pub fn healing(name: &str, healing: &Healing) -> Arc<Self> {
+    pub(crate) fn healing(name: &str, healing: &Healing) -> Arc<Self> {
         let cause = StandbyCause::Healing {
             damaged_id: healing.damaged_id,
             damage: healing.reason.clone(),
@@ -51,7 +51,7 @@ impl StandbyNotice {
     }
 
     /// Describes a member without a data directory.
-    pub fn new_member(name: &str, cluster_id: u64, member_id: u64) -> Arc<Self> {
+    pub(crate) fn new_member(name: &str, cluster_id: u64, member_id: u64) -> Arc<Self> {
         Self::new(name, cluster_id, member_id, StandbyCause::New)
     }
 
@@ -85,12 +85,12 @@ impl StandbyNotice {
     }
 
     /// Sets the text that says what the node is waiting for.
-    pub fn wait_for(&self, what: String) {
+    pub(crate) fn wait_for(&self, what: String) {
         *self.waits_for.lock() = what;
     }
 
     /// Returns the full reason in one line.
-    pub fn reason(&self) -> String {
+    pub(crate) fn reason(&self) -> String {
         let waits_for = self.waits_for.lock();
         match &self.cause {
             StandbyCause::Healing { damaged_id, damage } => format!(
@@ -106,7 +106,7 @@ impl StandbyNotice {
     }
 
     /// Returns the id of the damaged member, if this node is healing.
-    pub fn damaged_id(&self) -> Option<u64> {
+    pub(crate) fn damaged_id(&self) -> Option<u64> {
         match &self.cause {
             StandbyCause::Healing { damaged_id, .. } => Some(*damaged_id),
             StandbyCause::New => None,

@@ -52,7 +52,7 @@ impl Admission {
     /// Calls `spawn` to start the task of a new connection, which keeps the slot as long as the
     /// connection is open. At the limit, closes the oldest unidentified connection. If there is
     /// none, `spawn` is not called. Returns whether the port was below its limit.
-    pub fn admit(self: &Arc<Self>, spawn: impl FnOnce(Slot) -> AbortHandle) -> bool {
+    pub(crate) fn admit(self: &Arc<Self>, spawn: impl FnOnce(Slot) -> AbortHandle) -> bool {
         let mut open = self.open.lock();
         let has_room = open.count < self.limit;
         if !has_room {

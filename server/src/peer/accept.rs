@@ -39,7 +39,7 @@ use crate::tuning::PEER_TIMEOUT;
 const MAX_SNAPSHOTS: usize = 16;
 
 /// Accepts connections from other members.
-pub struct PeerPort {
+pub(crate) struct PeerPort {
     pub(super) shared: Arc<TransportState>,
     service: Arc<Service>,
     /// The sequence number of each member's newest incoming Raft connection, by member id. Only that
@@ -54,7 +54,7 @@ pub struct PeerPort {
 
 impl PeerPort {
     /// Creates the peer port of a node.
-    pub fn new(peers: &Peers, service: Arc<Service>) -> Arc<Self> {
+    pub(crate) fn new(peers: &Peers, service: Arc<Service>) -> Arc<Self> {
         Arc::new(Self {
             shared: Arc::clone(&peers.shared),
             service,

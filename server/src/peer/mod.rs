@@ -51,8 +51,8 @@ use handshake::PeerError;
 use link::PeerLink;
 use pace::SendPace;
 
-pub use accept::PeerPort;
-pub use thread::{CoreThread, RuntimeThread};
+pub(crate) use accept::PeerPort;
+pub(crate) use thread::{CoreThread, RuntimeThread};
 
 /// Maximum number of unknown peers (connecting, but not yet in the membership) whose URLs are remembered.
 const MAX_NEWCOMERS: usize = 64;
@@ -216,7 +216,7 @@ impl Peers {
     }
 
     /// Returns the sending half of the transport, which the Raft replica uses.
-    pub fn transport(&self) -> Box<dyn Transport> {
+    pub(crate) fn transport(&self) -> Box<dyn Transport> {
         Box::new(Outgoing {
             shared: Arc::clone(&self.shared),
             links: HashMap::new(),
@@ -225,7 +225,7 @@ impl Peers {
     }
 
     /// Sets the replica that receives messages.
-    pub fn set_node(&self, node: NodeHandle) {
+    pub(crate) fn set_node(&self, node: NodeHandle) {
         // Setting cannot fail, because a node sets its replica only once.
         let _ = self.shared.node.set(node);
     }

@@ -20,7 +20,7 @@ use varve_raft::{CoreTask, MAX_SPIN_YIELD, SPIN_BEFORE_SLEEP, WakeCore};
 
 /// A thread with its own runtime. Dropping this value cancels the thread's tasks and closes its
 /// connections.
-pub struct RuntimeThread {
+pub(crate) struct RuntimeThread {
     handle: Handle,
     /// Stops the thread when it is dropped.
     _stop: oneshot::Sender<()>,
@@ -28,7 +28,7 @@ pub struct RuntimeThread {
 
 impl RuntimeThread {
     /// Starts the thread.
-    pub fn start(name: &str) -> io::Result<Self> {
+    pub(crate) fn start(name: &str) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel::<()>();
@@ -44,7 +44,7 @@ impl RuntimeThread {
     }
 
     /// Returns the handle that runs tasks on the thread.
-    pub fn handle(&self) -> &Handle {
+    pub(crate) fn handle(&self) -> &Handle {
         &self.handle
     }
 }
@@ -61,14 +61,14 @@ pub(super) fn adopt(stream: &mut Stream) -> io::Result<()> {
 }
 
 /// The thread that runs Raft and carries its messages.
-pub struct CoreThread {
+pub(crate) struct CoreThread {
     thread: RuntimeThread,
     wake: Arc<Notify>,
 }
 
 impl CoreThread {
     /// Starts the thread.
-    pub fn start() -> io::Result<Self> {
+    pub(crate) fn start() -> io::Result<Self> {
         Ok(Self {
             thread: RuntimeThread::start("varve-core")?,
             wake: Arc::default(),
@@ -76,18 +76,18 @@ impl CoreThread {
     }
 
     /// Returns the handle that runs tasks on the thread.
-    pub fn handle(&self) -> &Handle {
+    pub(crate) fn handle(&self) -> &Handle {
         self.thread.handle()
     }
 
     /// Returns the function that wakes the Raft task on this thread.
-    pub fn waker(&self) -> WakeCore {
+    pub(crate) fn waker(&self) -> WakeCore {
         let wake = Arc::clone(&self.wake);
         Arc::new(move || wake.notify_one())
     }
 
     /// Runs a node's core on the thread.
-    pub fn run(&self, core: CoreTask) {
+    pub(crate) fn run(&self, core: CoreTask) {
         self.handle().spawn(run(core, Arc::clone(&self.wake)));
     }
 }

@@ -103,7 +103,7 @@ impl Service {
 
     /// Returns the id of the damaged member that this member replaces, until this member is
     /// promoted to voter.
-    pub fn healing(&self) -> Option<u64> {
+    pub(crate) fn healing(&self) -> Option<u64> {
         let known = self.node.members();
         // Trust the membership only once an entry is applied. Until the first snapshot arrives,
         // this node only has the membership that other members have reported.
@@ -120,7 +120,7 @@ impl Service {
 
     /// Converts a store error for the client. Unexpected errors are logged. Damage also
     /// starts healing.
-    pub fn wire_error(&self, error: &MvccError, view: &View) -> WireError {
+    pub(crate) fn wire_error(&self, error: &MvccError, view: &View) -> WireError {
         match error.api() {
             Some(ApiError::Compacted) => WireError::compacted(view.compacted()),
             Some(error) => error.into(),

@@ -58,7 +58,7 @@ impl WaitLog {
 
 /// Allows one log line per text, such as a name that clients send.
 #[derive(Debug, Default)]
-pub struct OncePerText(Mutex<BTreeSet<String>>);
+pub(crate) struct OncePerText(Mutex<BTreeSet<String>>);
 
 impl OncePerText {
     /// Maximum number of distinct texts that are logged, so that clients cannot fill the memory or the log.
@@ -67,7 +67,7 @@ impl OncePerText {
     const MAX_BYTES: usize = 300;
 
     /// Returns whether this text is new and may be logged.
-    pub fn pass(&self, text: &str) -> bool {
+    pub(crate) fn pass(&self, text: &str) -> bool {
         let mut seen = self.0.lock();
         let has_room = text.len() <= Self::MAX_BYTES && seen.len() < Self::MAX_TEXTS;
         has_room && seen.insert(text.to_owned())

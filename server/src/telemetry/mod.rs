@@ -1,9 +1,9 @@
 //! The node's reports about itself: metrics, the diagnostic log, the audit log, and slow requests.
 
-pub mod audit;
+pub(crate) mod audit;
 mod line_queue;
-pub mod log_limit;
-pub mod logging;
+pub(crate) mod log_limit;
+pub(crate) mod logging;
 pub mod metrics;
 mod rotation;
-pub mod slow_log;
+pub(crate) mod slow_log;

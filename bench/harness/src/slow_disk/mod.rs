@@ -81,13 +81,13 @@ impl SlowDisk {
 /// The bytes, operations and syncs for which a simulated disk has delayed its member.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Charges {
+pub(crate) struct Charges {
     /// The written bytes. The count is complete only with a bandwidth or IOPS limit.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// The write operations. The count is complete only with an IOPS limit.
-    pub operations: u64,
+    pub(crate) operations: u64,
     /// The syncs and durable writes.
-    pub syncs: u64,
+    pub(crate) syncs: u64,
 }
 
 /// Changes the sync time of a disk while its member runs, and reads its counters.
@@ -104,7 +104,8 @@ impl DiskControl {
     }
 
     /// Returns the bytes, operations and syncs that the disk has counted so far.
-    pub fn charges(&self) -> Charges {
+    #[cfg(test)]
+    fn charges(&self) -> Charges {
         *self.charges.lock()
     }
 

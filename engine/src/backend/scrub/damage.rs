@@ -33,13 +33,13 @@ impl Damage {
 
 /// Remembers corrupt pages and log positions, and logs each of them once.
 #[derive(Debug, Default)]
-pub struct DamageLog {
+pub(crate) struct DamageLog {
     found: Mutex<(BTreeSet<u64>, Damage)>,
 }
 
 impl DamageLog {
     /// Notes damage at `place`, which is a page number or a position.
-    pub fn note(&self, place: u64, what: &dyn std::fmt::Display) {
+    pub(crate) fn note(&self, place: u64, what: &dyn std::fmt::Display) {
         let mut found = lock(&self.found);
         let (places, damage) = &mut *found;
         if places.contains(&place) {
@@ -73,7 +73,7 @@ impl DamageLog {
     }
 
     /// Returns the damage noted so far.
-    pub fn damage(&self) -> Damage {
+    pub(crate) fn damage(&self) -> Damage {
         lock(&self.found).1.clone()
     }
 }

@@ -43,7 +43,8 @@ use crate::tuning::{
 use crate::wal::{LogScrub, LogScrubStep, WalReader};
 
 pub use bookmark::BOOKMARK_FILE;
-pub use damage::{Damage, DamageLog};
+pub use damage::Damage;
+pub(crate) use damage::DamageLog;
 pub use entries::{Checksums, EntryChecksum};
 
 /// The result of one scrub step.
@@ -221,7 +222,7 @@ impl Scrubber {
     }
 
     /// Returns how long to wait before the first scrub step.
-    pub fn first_pause(&self) -> Duration {
+    pub(crate) fn first_pause(&self) -> Duration {
         if self.is_rechecking {
             return Duration::ZERO;
         }

@@ -34,9 +34,9 @@ pub const PAGE_BYTES: usize = 4096;
 pub const HEADER_BYTES: usize = 32;
 /// Size in bytes of an entry in a page's slot array. It holds the first four bytes of the key after the
 /// page's common prefix (`u32`), the cell's offset (`u16`), and the key's length without that prefix (`u16`).
-pub const SLOT_BYTES: usize = 8;
+pub(crate) const SLOT_BYTES: usize = 8;
 /// Bytes of a page after its header. They hold the common key prefix, the slot array and the cells.
-pub const BODY_BYTES: usize = PAGE_BYTES - HEADER_BYTES;
+pub(crate) const BODY_BYTES: usize = PAGE_BYTES - HEADER_BYTES;
 /// Maximum key length in bytes. For page splits to work, a branch page must fit three keys of this length,
 /// and a leaf two.
 pub const MAX_KEY_BYTES: usize = 1928;

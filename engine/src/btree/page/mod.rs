@@ -24,12 +24,12 @@ pub(super) use self::branch::{Child, Delta, minus, plus};
 pub(super) use self::cells::Cells;
 pub(super) use self::extent::{Extent, Freed};
 pub(super) use self::fault::PageDamage;
-pub use self::header::{
-    BODY_BYTES, HEADER_BYTES, Kind, MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES,
-    PAGE_BYTES, SLOT_BYTES,
-};
+pub(crate) use self::header::{BODY_BYTES, SLOT_BYTES};
 pub(super) use self::header::{
     CRC_BYTES, TreePage, checked_bytes, checksum, run_head, run_pages, stored_checksum,
+};
+pub use self::header::{
+    HEADER_BYTES, Kind, MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, PAGE_BYTES,
 };
 pub(super) use self::leaf::{
     COPIED_BYTES, COUNT_BYTES, Count, LongValue, MAX_SHORT_BYTES, OVERFLOW_REF_BYTES, OverflowRef,

@@ -17,7 +17,7 @@ use crate::btree::value_log::Segment;
 use crate::disk::{Disk, File, OpenMode};
 
 /// Maximum number of faults that [`TreeView::faults`] lists.
-pub const MAX_FAULTS: usize = 100;
+pub(crate) const MAX_FAULTS: usize = 100;
 
 /// A read-only handle for inspecting the file of a closed store.
 #[derive(Debug)]
@@ -153,7 +153,7 @@ pub struct TreeView {
     pub found: Sums,
     /// Number of integrity errors found in the tree.
     pub fault_count: u64,
-    /// Descriptions of the first [`MAX_FAULTS`] integrity errors.
+    /// Descriptions of the first `MAX_FAULTS` integrity errors.
     pub faults: Vec<String>,
 }
 

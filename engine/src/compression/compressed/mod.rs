@@ -76,7 +76,7 @@ pub enum Compression {
     /// Values are stored uncompressed.
     #[default]
     None,
-    /// LZ4, for values of [`MIN_PLAIN_BYTES`] or more.
+    /// LZ4, for values of `MIN_PLAIN_BYTES` or more.
     Lz4,
 }
 
@@ -84,9 +84,9 @@ pub enum Compression {
 pub const DELTAS: &str = "deltas";
 
 /// Minimum length of a value for LZ4. A shorter block compresses badly.
-pub const MIN_PLAIN_BYTES: usize = 1024;
+pub(crate) const MIN_PLAIN_BYTES: usize = 1024;
 /// Maximum length of a value to compress.
-pub const MAX_PLAIN_BYTES: usize = 8 << 20;
+pub(crate) const MAX_PLAIN_BYTES: usize = 8 << 20;
 /// Upper bound of a value's length divided by its stored bytes. It lets the stored size of a key
 /// range bound the size of a reply.
 pub(crate) const MAX_RATIO: usize = 256;

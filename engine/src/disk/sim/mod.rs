@@ -65,7 +65,8 @@ impl SimDisk {
     }
 
     /// Creates a recording disk with the current content, all of it durable and without faults.
-    pub fn fork_recording(&self) -> Self {
+    #[cfg(test)]
+    pub(crate) fn fork_recording(&self) -> Self {
         let (files, dirs) = self.lock().crash(1);
         self.successor(&files, &dirs, true)
     }

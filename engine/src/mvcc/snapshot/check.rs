@@ -55,11 +55,6 @@ impl SnapshotCheck {
         self.counts[place(LATEST.0)]
     }
 
-    /// Whether the last chunk was accepted.
-    pub fn is_complete(&self) -> bool {
-        self.is_complete
-    }
-
     /// Verifies the next chunk and calls `visit` for its entries. After an error the
     /// check is not usable any more. To retry the chunk, continue with a copy made
     /// before.

@@ -73,13 +73,16 @@ impl Import {
     }
 
     /// Like [`Import::run`], for a node with this `--wal-dir`.
-    pub fn run_with_log_in(&self, new_wal_dir: Option<&Path>) -> Result<Imported, MigrateError> {
+    pub(crate) fn run_with_log_in(
+        &self,
+        new_wal_dir: Option<&Path>,
+    ) -> Result<Imported, MigrateError> {
         let mut notes = Vec::new();
         let (database, wal_dir) = self.open(&mut notes)?;
         self.create(database, wal_dir, new_wal_dir, notes, Purpose::Import)
     }
 
-    /// Like [`Import::run_with_log_in`], by the rules of `snapshot restore`: the source is a file
+    /// Like [`Import::run`], by the rules of `snapshot restore`: the source is a file
     /// with a checksum, unless `skip_hash_check` is set. etcd's log and alarms are left out.
     pub fn restore(
         &self,

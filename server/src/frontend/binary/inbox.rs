@@ -54,7 +54,7 @@ struct InboxState {
 
 /// The inbox of a connection.
 #[derive(Default)]
-pub struct Inbox {
+pub(crate) struct Inbox {
     state: Mutex<InboxState>,
 }
 

@@ -44,7 +44,7 @@ use tokio::io::{AsyncWriteExt, copy, sink};
 
 use self::budget::PollBudget;
 use self::inbox::Delivery;
-pub use self::inbox::Inbox;
+pub(crate) use self::inbox::Inbox;
 use self::limits::{
     MAX_IN_FLIGHT, MAX_IN_FLIGHT_BYTES, MAX_IN_FLIGHT_REPLY_BYTES, OUT_READ_LIMIT, SMALL,
 };

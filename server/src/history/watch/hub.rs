@@ -134,12 +134,12 @@ impl Hub {
     }
 
     /// Returns the number of watchers.
-    pub fn watchers(&self) -> usize {
+    pub(crate) fn watchers(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
 
     /// Returns the number of watchers that may have unsent events.
-    pub fn behind(&self) -> usize {
+    pub(crate) fn behind(&self) -> usize {
         let table = self.table();
         let ready = |(_, watcher): &(usize, &HubWatcher)| watcher.state == WatcherState::Ready;
         table.watchers.iter().filter(ready).count()

@@ -33,7 +33,7 @@ use crate::runtime::task::boxed;
 /// Answers on the ports of a node on standby. Dropping it closes the connections but
 /// keeps the listeners.
 #[derive(Debug)]
-pub struct StandbyPorts {
+pub(crate) struct StandbyPorts {
     _tasks: JoinSet<()>,
 }
 

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use jiff::Timestamp;
 use serde_json::Value;
-use varve_protocol::{Request, opcode};
+use varve_protocol::Request;
 use varve_raft::Change;
 
 pub(crate) use self::summary::text as key_text;
@@ -95,16 +95,6 @@ impl AuditLog {
         Ok(Arc::new(Self { shared, writes }))
     }
 
-    /// Returns whether requests with this opcode may be recorded. Callers can skip decoding the
-    /// other requests.
-    pub fn covers(&self, opcode: u8) -> bool {
-        match opcode {
-            opcode::RANGE => false,
-            opcode::PUT | opcode::DELETE_RANGE | opcode::TXN => self.writes,
-            _ => true,
-        }
-    }
-
     /// Begins the audit record of a request, or returns `None` if such requests are not recorded.
     pub fn begin(self: &Arc<Self>, origin: &Arc<Origin>, request: &Request<'_>) -> Option<Pending> {
         let request = summary::describe(request, self.writes)?;
@@ -113,7 +103,7 @@ impl AuditLog {
 
     /// Begins the audit record of a v2 API request, or returns `None` if such requests are not
     /// recorded.
-    pub fn begin_v2(
+    pub(crate) fn begin_v2(
         self: &Arc<Self>,
         origin: &Arc<Origin>,
         method: &str,
@@ -125,7 +115,7 @@ impl AuditLog {
 
     /// Begins the audit record of a membership change that no client requested. An `origin` without
     /// an address stands for this member itself.
-    pub fn begin_change(self: &Arc<Self>, origin: &Arc<Origin>, change: &Change) -> Pending {
+    pub(crate) fn begin_change(self: &Arc<Self>, origin: &Arc<Origin>, change: &Change) -> Pending {
         self.pending(origin, summary::describe_change(change))
     }
 
@@ -160,7 +150,7 @@ impl AuditLog {
     }
 
     /// Returns how many lines were dropped.
-    pub fn dropped(&self) -> u64 {
+    pub(crate) fn dropped(&self) -> u64 {
         self.shared.dropped.load(Ordering::Relaxed)
     }
 }
@@ -182,7 +172,7 @@ pub struct Pending {
 
 impl Pending {
     /// Sets the sender, for a request that carries its own credentials.
-    pub fn set_origin(&mut self, origin: &Arc<Origin>) {
+    pub(crate) fn set_origin(&mut self, origin: &Arc<Origin>) {
         self.origin = Arc::clone(origin);
     }
 
@@ -192,12 +182,12 @@ impl Pending {
     }
 
     /// Discards the record, because the request will be retried.
-    pub fn forget(mut self) {
+    pub(crate) fn forget(mut self) {
         self.request.clear();
     }
 
     /// Returns how many bytes of memory this record takes.
-    pub fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         size_of::<Self>() + self.request.len() + self.result.len()
     }
 }

@@ -32,17 +32,17 @@ use crate::tuning::LOG_FLUSH_TIMEOUT;
 /// Why an output cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write the log to {}: {source}", without_passwords(output))]
-pub struct LogError {
+pub(crate) struct LogError {
     output: String,
     source: io::Error,
 }
 
 /// The log of this process. Dropping it waits until the queued lines are written.
-pub struct Log(Outputs);
+pub(crate) struct Log(Outputs);
 
 impl Log {
     /// Starts logging all messages of at least `level`, and all panics.
-    pub fn start(level: LogLevel, options: &LogOptions) -> Result<Self, LogError> {
+    pub(crate) fn start(level: LogLevel, options: &LogOptions) -> Result<Self, LogError> {
         let outputs = start_outputs(options)?;
         let level = match level {
             LogLevel::Debug => LevelFilter::DEBUG,

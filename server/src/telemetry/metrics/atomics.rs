@@ -8,7 +8,7 @@ pub fn add(counter: &AtomicU64, value: u64) {
 }
 
 /// Subtracts from a gauge.
-pub fn subtract(gauge: &AtomicU64, value: u64) {
+pub(crate) fn subtract(gauge: &AtomicU64, value: u64) {
     gauge.fetch_sub(value, Ordering::Relaxed);
 }
 

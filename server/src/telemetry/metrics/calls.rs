@@ -11,7 +11,7 @@ use varve_types::{AuthChange, Reader};
 use super::{Histogram, Kind, Metrics, add};
 
 /// The names of the gRPC status codes, indexed by code.
-pub const CODES: [&str; 17] = [
+pub(crate) const CODES: [&str; 17] = [
     "OK",
     "Canceled",
     "Unknown",
@@ -118,7 +118,7 @@ impl Method {
 
     /// Returns whether this is a unary method of the `KV` service. [`Metrics::latency`] has the
     /// latencies of such methods.
-    pub fn is_kv(self) -> bool {
+    pub(crate) fn is_kv(self) -> bool {
         self as u8 <= Self::Compact as u8
     }
 
@@ -219,7 +219,7 @@ impl Calls {
     }
 
     /// Counts requests that have finished with a status code.
-    pub fn handled(&self, method: Method, code: u8, count: u64) {
+    pub(crate) fn handled(&self, method: Method, code: u8, count: u64) {
         if let Some(total) = self.of(method).handled.get(usize::from(code)) {
             total.fetch_add(count, Ordering::Relaxed);
         }
@@ -291,7 +291,7 @@ impl Call {
     }
 
     /// Returns when the call began.
-    pub fn started(&self) -> Instant {
+    pub(crate) fn started(&self) -> Instant {
         self.started
     }
 
@@ -301,7 +301,7 @@ impl Call {
     }
 
     /// Returns how long the call has taken so far.
-    pub fn took(&self) -> Duration {
+    pub(crate) fn took(&self) -> Duration {
         self.started.elapsed()
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use varve_engine::buckets::Buckets;
 
 /// Inclusive upper bounds of the buckets in microseconds. The last bucket has no bound.
-pub const BOUNDS_US: [u64; 20] = [
+pub(crate) const BOUNDS_US: [u64; 20] = [
     50, 100, 150, 200, 300, 500, 750, 1_000, 1_500, 2_000, 3_000, 5_000, 10_000, 20_000, 50_000,
     100_000, 250_000, 1_000_000, 2_500_000, 10_000_000,
 ];

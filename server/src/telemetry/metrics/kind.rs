@@ -29,7 +29,7 @@ impl Kind {
     ];
 
     /// Returns the label's value.
-    pub fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Put => "put",
             Self::Range => "range",

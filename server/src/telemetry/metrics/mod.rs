@@ -17,10 +17,13 @@ use varve_engine::wal;
 use varve_raft::LeaseTime;
 use varve_types::ApiError;
 
-pub use atomics::{add, get, subtract};
-pub use calls::{CODES, Call, Calls, Method, MethodCounters};
+pub(crate) use atomics::subtract;
+pub use atomics::{add, get};
+pub(crate) use calls::CODES;
+pub use calls::{Call, Calls, Method, MethodCounters};
+pub(crate) use histogram::BOUNDS_US;
 pub(crate) use histogram::EtcdSnapshot;
-pub use histogram::{BOUNDS_US, Histogram, HistogramSnapshot};
+pub use histogram::{Histogram, HistogramSnapshot};
 pub use kind::{Kind, Kinds};
 pub use nodes::{NodeCounters, NodeRequest, PeerRates, PeerTimes};
 pub(crate) use peers::OpenGuard;
@@ -112,7 +115,7 @@ pub struct Metrics {
 
 impl Metrics {
     /// Counts received requests.
-    pub fn count_requests(&self, kinds: &Kinds) {
+    pub(crate) fn count_requests(&self, kinds: &Kinds) {
         for (counter, count) in self.requests.iter().zip(kinds) {
             if *count > 0 {
                 counter.fetch_add(u64::from(*count), Ordering::Relaxed);
@@ -149,7 +152,7 @@ impl Metrics {
     }
 
     /// Returns the number of failed promotions of learners, by reason.
-    pub fn failed_promotions(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn failed_promotions(&self) -> BTreeMap<String, u64> {
         self.failed_promotions.lock().clone()
     }
 
@@ -202,7 +205,7 @@ impl Metrics {
     }
 
     /// Returns how long requests of a kind took.
-    pub fn latency(&self, kind: Kind) -> HistogramSnapshot {
+    pub(crate) fn latency(&self, kind: Kind) -> HistogramSnapshot {
         HistogramSnapshot::sum(self.times_of(kind))
     }
 }

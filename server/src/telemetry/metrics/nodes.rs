@@ -72,7 +72,7 @@ pub struct SendTimes {
 
 impl SendTimes {
     /// Returns average and standard deviation.
-    pub fn average(&self) -> (f64, f64) {
+    pub(crate) fn average(&self) -> (f64, f64) {
         let count = self.successes.max(1) as f64;
         let average = self.sum / count;
         let variance = self.sum_of_squares / count - average * average;

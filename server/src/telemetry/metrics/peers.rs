@@ -114,7 +114,7 @@ impl Peers {
     }
 
     /// Returns a counter's sum over all members, also former ones.
-    pub fn total(&self, counter: impl Fn(&Peer) -> &AtomicU64) -> u64 {
+    pub(crate) fn total(&self, counter: impl Fn(&Peer) -> &AtomicU64) -> u64 {
         let peers = self.0.lock();
         peers.values().map(|peer| get(counter(peer))).sum()
     }

@@ -15,18 +15,18 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The text of a `/metrics` response that is being built.
 #[derive(Debug, Default)]
-pub struct Page {
+pub(crate) struct Page {
     text: String,
 }
 
 impl Page {
     /// Returns the text.
-    pub fn finish(self) -> String {
+    pub(crate) fn finish(self) -> String {
         self.text
     }
 
     /// Starts a metric. Its samples follow.
-    pub fn metric(&mut self, name: &str, kind: &str, help: &str) {
+    pub(crate) fn metric(&mut self, name: &str, kind: &str, help: &str) {
         // Writing to a string cannot fail.
         let _ = write!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
     }
@@ -46,7 +46,7 @@ impl Page {
     }
 
     /// Adds a sample. `labels` is empty or `name="value",...`.
-    pub fn sample(&mut self, name: &str, labels: &str, value: impl Display) {
+    pub(crate) fn sample(&mut self, name: &str, labels: &str, value: impl Display) {
         let _ = if labels.is_empty() {
             writeln!(self.text, "{name} {value}")
         } else {
@@ -54,35 +54,21 @@ impl Page {
         };
     }
 
-    /// Adds a gauge without labels.
-    pub fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
-        self.metric(name, "gauge", help);
-        self.sample(name, "", value);
-    }
-
     /// Adds a counter without labels.
-    pub fn counter(&mut self, name: &str, help: &str, value: impl Display) {
+    pub(crate) fn counter(&mut self, name: &str, help: &str, value: impl Display) {
         self.metric(name, "counter", help);
         self.sample(name, "", value);
     }
 
-    /// Adds a metric with its samples: labels and values.
-    pub fn family<V: Display>(
-        &mut self,
-        name: &str,
-        kind: &str,
-        help: &str,
-        samples: impl IntoIterator<Item = (String, V)>,
-    ) {
-        self.metric(name, kind, help);
-        for (labels, value) in samples {
-            self.sample(name, &labels, value);
-        }
-    }
-
     /// Adds the samples of a histogram of the engine, or of the sum of several. Its buckets are
     /// powers of two with exclusive bounds, and `unit` converts them to the metric's unit.
-    pub fn powers(&mut self, name: &str, labels: &str, histograms: &[&wal::Histogram], unit: f64) {
+    pub(crate) fn powers(
+        &mut self,
+        name: &str,
+        labels: &str,
+        histograms: &[&wal::Histogram],
+        unit: f64,
+    ) {
         let mut buckets: Vec<(Option<u64>, u64)> = Vec::new();
         for histogram in histograms {
             buckets.resize(histogram.buckets().count(), (None, 0));
@@ -98,7 +84,7 @@ impl Page {
 
     /// Adds the samples of a histogram of durations, in seconds. `counts` has one more
     /// element than `bounds_us`.
-    pub fn histogram(
+    pub(crate) fn histogram(
         &mut self,
         name: &str,
         labels: &str,
@@ -248,7 +234,8 @@ mod tests {
     #[test]
     fn gauges_and_histograms_are_written_in_the_prometheus_text_format() {
         let mut page = Page::default();
-        page.gauge("a", "A gauge.", 1);
+        page.metric("a", "gauge", "A gauge.");
+        page.sample("a", "", 1);
         page.metric("h", "histogram", "Durations.");
         page.histogram("h", "op=\"put\"", &[50, 1_000], &[1, 2, 3], 500_000);
         assert_eq!(

@@ -189,10 +189,6 @@ impl Survey {
         }
     }
 
-    pub(in crate::mvcc) fn is_empty(&self) -> bool {
-        self.announced.is_empty() && self.tallies.is_empty()
-    }
-
     pub(in crate::mvcc) fn is_pending(&self) -> bool {
         !self.announced.is_empty()
     }

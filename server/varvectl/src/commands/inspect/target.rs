@@ -4,9 +4,9 @@ use std::fs::{File, TryLockError};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
+use varve_engine::btree;
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::wal::inspect::{Item, walk};
-use varve_engine::btree;
 use varve_raft::inspect::summary;
 use varve_raft::layout::{LOCK_FILE, Layout, member_dir};
 
