@@ -615,7 +615,7 @@ mod tests {
         let (near, mut far) = tokio::io::duplex(UPLOAD_PART_BYTES);
         let endpoint = Endpoint::parse("127.0.0.1:1").unwrap();
         let config = ClientConfig::default();
-        let connection = Connection::over(tokio::io::split(near), &endpoint, &config);
+        let connection = NodeConnection::over(tokio::io::split(near), &endpoint, &config);
         let value = vec![0; 40 * UPLOAD_PART_BYTES];
         connection.tell(&Request::Put(PutRequest::new(b"k", &value)));
         for _ in 0..30 {

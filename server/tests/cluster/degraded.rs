@@ -98,5 +98,5 @@ async fn a_stopping_member_sends_no_progress_notification_if_a_watch_can_resume_
     assert!(watch.chunk().unwrap().contains(r#""created":true"#));
     put(&member.client(), "other", "x").await.unwrap();
     assert!(member.signal("TERM").success());
-    assert!(watch.is_broken_off());
+    assert!(watch.breaks_off());
 }

@@ -52,7 +52,7 @@ fn assert_resumable_at(mut watch: Answer, revision: i64) {
         progress.contains(&format!(r#""revision":"{revision}""#)),
         "{progress}"
     );
-    assert!(watch.is_broken_off());
+    assert!(watch.breaks_off());
 }
 
 fn json_watch(member: &Member) -> Answer {

@@ -74,7 +74,7 @@ impl Answer {
     }
 
     /// Returns whether the connection is closed next, without the final chunk of a complete reply.
-    pub fn is_broken_off(self) -> bool {
+    pub fn breaks_off(self) -> bool {
         rest_of(self.reader).is_empty()
     }
 
