@@ -18,8 +18,8 @@ const LONG_FUNCTIONS: [&str; 1] = ["/server/protocol/src/fuzz.rs corpus"];
 /// it. The four lines list the program, the network ports, their shared services, and utilities.
 const NODE_LAYERS: &str = "main lib program gateway lifecycle
     peer frontend
-    api service login history members memory
-    net config telemetry runtime tuning";
+    api service login history members
+    net config memory telemetry runtime tuning";
 
 /// The modules of `varve-raft`, from the top down.
 const RAFT_LAYERS: &str = "lib bin tests fuzz simulation node consensus snapshot data_dir wire log
