@@ -76,7 +76,7 @@ pub use consensus::proposals::MAX_PROPOSAL_BYTES;
 #[doc(hidden)]
 pub use data_dir::REMOVED_HINT;
 #[doc(hidden)]
-pub use data_dir::earlier_peers::peers_of_earlier_release;
+pub use data_dir::earlier_peers::{EarlierPeers, peers_of_earlier_release};
 #[doc(hidden)]
 pub use data_dir::heal::{
     Damaged, Healing, engine_of, had_member, healed_from, set_aside, set_removed_aside,

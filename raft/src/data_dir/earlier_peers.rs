@@ -11,9 +11,18 @@ use varve_engine::wal::inspect;
 use crate::log::record::{self, LogRecord};
 use crate::membership::change::{Change, Tagged, is_change};
 
-/// Returns the peer URLs that the log in `wal_dir` has ever named for a member. Returns `None` if there is no
-/// log, or if this release has opened it before. A damaged log gives the URLs before the damage.
-pub fn peers_of_earlier_release(disk: &dyn Disk, wal_dir: &Path) -> Option<BTreeSet<String>> {
+/// The cluster of a log that an earlier release has written.
+#[derive(Debug, PartialEq, Eq)]
+pub struct EarlierPeers {
+    /// The id of the cluster.
+    pub cluster_id: u64,
+    /// The peer URLs that the log has ever named for a member. Other clusters may use some of them by now.
+    pub urls: BTreeSet<String>,
+}
+
+/// Reads the log in `wal_dir`. Returns `None` if there is none, or if this release has opened it before. A
+/// damaged log gives the URLs before the damage.
+pub fn peers_of_earlier_release(disk: &dyn Disk, wal_dir: &Path) -> Option<EarlierPeers> {
     if inspect::has_newest_format(disk, wal_dir).ok()? {
         return None;
     }
@@ -25,7 +34,8 @@ pub fn peers_of_earlier_release(disk: &dyn Disk, wal_dir: &Path) -> Option<BTree
             urls.extend(urls_in(record));
         }
     });
-    Some(urls)
+    let cluster_id = identity.cluster_id;
+    Some(EarlierPeers { cluster_id, urls })
 }
 
 fn urls_in(record: LogRecord) -> Vec<String> {

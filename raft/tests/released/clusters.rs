@@ -83,7 +83,7 @@ fn the_log_of_an_earlier_release_names_its_peers_until_this_release_has_opened_i
         let (folder, mut cluster) = unpack(commit);
         let peers = || peers_of_earlier_release(&PsyncDisk::new(), &folder.path().join("n2/wal"));
         let urls = (1..=3).map(|host| format!("http://10.0.0.{host}:2380"));
-        assert_eq!(peers(), Some(urls.collect()));
+        assert_eq!(peers().unwrap().urls, urls.collect());
         cluster.boot("n2");
         assert_eq!(peers(), None);
     }

@@ -3,27 +3,36 @@
 //! The check runs before any file changes, so that the former release can be started again. A member that is
 //! down at that time is refused by the handshake later.
 
-use std::collections::BTreeSet;
-
 use futures_util::future::join_all;
+use tokio::task::block_in_place;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_raft::layout::Layout;
-use varve_raft::peers_of_earlier_release;
+use varve_raft::{MEMBER_FILE, peers_of_earlier_release};
 use varve_types::ClusterVersion;
 
 use super::error::NodeError;
 use super::ports;
-use crate::config::{ClusterState, Config, Url};
+use crate::config::{Config, Url};
 use crate::members::UPGRADE_ADVICE;
 use crate::members::peer_client::{self, PeerAnswer};
 use crate::net::tls::Dialer;
 
 /// Fails if a member of a release before 0.5.0 answers. Asks only at the first start after an upgrade, and
-/// when a node without data joins a cluster.
+/// if the node has no data.
 pub(super) async fn check(config: &Config) -> Result<(), NodeError> {
-    let Some(mut urls) = stored_peer_urls(config) else {
-        return Ok(());
+    let member_dir = match Layout::of(&config.data_dir) {
+        _ if config.force_new_cluster => return Ok(()),
+        Layout::Nested | Layout::Empty => config.member_dir(),
+        Layout::Flat => config.data_dir.clone(),
+        _ => return Ok(()),
     };
+    let wal_dir = config.wal_dir.clone().unwrap_or(member_dir.join("wal"));
+    let stored = block_in_place(|| peers_of_earlier_release(&PsyncDisk::new(), &wal_dir));
+    if stored.is_none() && member_dir.join(MEMBER_FILE).exists() {
+        return Ok(());
+    }
+    let cluster_id = stored.as_ref().map(|it| it.cluster_id);
+    let mut urls = stored.map(|it| it.urls).unwrap_or_default();
     urls.extend(config.listed_peer_urls());
     urls.extend(config.formation.urls.iter().map(Url::to_string));
     let own = config.peer_urls();
@@ -32,7 +41,11 @@ pub(super) async fn check(config: &Config) -> Result<(), NodeError> {
         return Ok(());
     }
     let dialer = ports::dialer(config)?;
-    let answers = join_all(urls.iter().map(|url| is_earlier_release(&dialer, url))).await;
+    let answers = join_all(
+        urls.iter()
+            .map(|url| is_earlier_release(&dialer, url, cluster_id)),
+    )
+    .await;
     match urls.iter().zip(answers).find(|(_, is_earlier)| *is_earlier) {
         Some((url, _)) => Err(NodeError::Join(format!(
             "the member at {url} runs a release before 0.5.0, to which this release does not talk. \
@@ -42,29 +55,15 @@ pub(super) async fn check(config: &Config) -> Result<(), NodeError> {
     }
 }
 
-/// Returns the peer URLs in the node's files, or `None` if this start needs no check.
-fn stored_peer_urls(config: &Config) -> Option<BTreeSet<String>> {
-    let member_dir = match Layout::of(&config.data_dir) {
-        Layout::Nested => config.member_dir(),
-        Layout::Flat => config.data_dir.clone(),
-        Layout::Empty => {
-            let joins =
-                config.initial_cluster_state == ClusterState::Existing || config.formation.is_set();
-            return joins.then(BTreeSet::new);
-        }
-        _ => return None,
-    };
-    if config.force_new_cluster {
-        return None;
-    }
-    let wal_dir = config.wal_dir.clone().unwrap_or(member_dir.join("wal"));
-    tokio::task::block_in_place(|| peers_of_earlier_release(&PsyncDisk::new(), &wal_dir))
-}
-
-async fn is_earlier_release(dialer: &Dialer, url: &String) -> bool {
+/// Returns whether a member of a release before 0.5.0 answers at `url`. If the node knows its cluster's id,
+/// members of other clusters do not count.
+async fn is_earlier_release(dialer: &Dialer, url: &String, cluster_id: Option<u64>) -> bool {
     let Ok(PeerAnswer::Running(report)) = peer_client::members(dialer, url).await else {
         return false;
     };
+    if cluster_id.is_some_and(|id| id != report.cluster_id) {
+        return false;
+    }
     if report.stamp.is_none() {
         return true;
     }

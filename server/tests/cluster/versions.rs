@@ -136,25 +136,45 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
+/// Starts a mock member of the cluster `cluster_id`. `release` is a commit before 0.5.0. Returns its peer URL.
+fn member_of(running: &Member, release: &str, cluster_id: &str) -> String {
+    let listed = send(running.peer_port, "GET", "/members", "");
+    let own_id = listed.header("x-etcd-cluster-id").unwrap();
+    let head = listed.head.replace("http/1.0", "HTTP/1.0");
+    let members = head.replace(own_id, cluster_id) + &listed.text();
+    if release == "6837613" {
+        let without_stamp = members.replace("x-varve-node:", "x-other:");
+        return earlier_member(without_stamp, "HTTP/1.0 404 Not Found\r\n\r\n");
+    }
+    earlier_member(
+        members,
+        "HTTP/1.0 200 OK\r\n\r\nearly-compaction\n{\"follows\":6}\n",
+    )
+}
+
+/// Unpacks a data directory of a release into `directory`. Returns its cluster's id.
+fn unpack(release: &str, directory: &Path) -> String {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let archive = root.join(format!("../raft/tests/released/{release}-killed.tar.gz"));
+    let archive = GzDecoder::new(File::open(archive).unwrap());
+    tar::Archive::new(archive).unpack(directory).unwrap();
+    let owner = fs::read_to_string(directory.join("member")).unwrap();
+    let id = owner.lines().find_map(|line| line.strip_prefix("cluster "));
+    id.unwrap().to_owned()
+}
+
 #[test]
 fn a_node_exits_and_changes_no_file_if_a_member_of_a_release_before_0_5_answers() {
     let running = Cluster::start(1, &[]);
-    let listed = send(running.members[0].peer_port, "GET", "/members", "");
-    let head = listed.head.replace("http/1.0", "HTTP/1.0");
-    let with_stamp = head + &listed.text();
-    let without_stamp = with_stamp.replace("x-varve-node:", "x-other:");
-    let sixth = "HTTP/1.0 200 OK\r\n\r\nearly-compaction\n{\"follows\":6}\n";
-    for (fixture, members, features) in [
-        ("f28ace1", with_stamp, sixth),
-        ("6837613", without_stamp, "HTTP/1.0 404 Not Found\r\n\r\n"),
-    ] {
+    for (release, has_data) in [("f28ace1", true), ("6837613", true), ("f28ace1", false)] {
         let folder = tempfile::tempdir().unwrap();
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let archive = root.join(format!("../raft/tests/released/{fixture}-killed.tar.gz"));
-        let archive = GzDecoder::new(File::open(archive).unwrap());
-        tar::Archive::new(archive).unpack(&folder).unwrap();
+        let cluster_id = has_data.then(|| unpack(release, folder.path()));
         let before = contents(folder.path());
-        let other = earlier_member(members, features);
+        let other = member_of(
+            &running.members[0],
+            release,
+            cluster_id.as_deref().unwrap_or("1"),
+        );
         let own = format!("http://127.0.0.1:{}", free_port());
         let flags = [
             "--name=keep",
@@ -166,8 +186,24 @@ fn a_node_exits_and_changes_no_file_if_a_member_of_a_release_before_0_5_answers(
         assert_eq!(code, Some(1), "{output}");
         let reason = format!("the member at {other} runs a release before 0.5.0");
         assert!(output.contains(&reason), "{output}");
-        assert!(contents(folder.path()) == before, "{fixture}");
+        assert!(contents(folder.path()) == before, "{release}");
     }
+}
+
+#[test]
+fn an_earlier_release_in_another_cluster_does_not_keep_a_node_from_upgrading() {
+    let running = Cluster::start(1, &[]);
+    let foreign = member_of(&running.members[0], "f28ace1", "1");
+    let mut cluster = running.prepare_another(1, &[]);
+    let member = &mut cluster.members[0];
+    unpack("f28ace1", &member.data_dir);
+    member.joins = Some(format!(
+        "{}={},other={foreign}",
+        member.name,
+        member.peer_url()
+    ));
+    cluster.spawn(0);
+    cluster.members[0].wait_for_log("upgraded the log's format");
 }
 
 pub(super) fn enable_auth(member: &Member) {
