@@ -64,6 +64,12 @@ impl Process {
         self.0.ends_with(main.to_string()).then(|| name.to_owned())
     }
 
+    /// Returns whether a seccomp filter applies to the process.
+    pub(super) fn has_filter(&self) -> bool {
+        let status = fs::read_to_string(self.0.join("status")).unwrap_or_default();
+        status.lines().any(|line| line == "Seccomp:\t2")
+    }
+
     /// Returns whether another process runs the same program.
     pub(super) fn shares_program(&self) -> bool {
         let own = file_id(&self.program());

@@ -21,6 +21,12 @@ pub(super) fn problem(host: &HostArgs) -> Result<Option<String>> {
         return Ok(None);
     };
     let Some(name) = etcd.unit() else {
+        // Without D-Bus, systemd answers only root.
+        if !geteuid().is_root() && etcd.has_filter() {
+            say!(
+                "note: etcd runs under a system call filter, and only root can try Varve under it"
+            );
+        }
         return Ok(None);
     };
     let unit = Unit(&name);
