@@ -141,7 +141,7 @@ mod tests {
     #[tokio::test]
     async fn the_leader_kill_scenario_produces_table_rows_and_a_plot() {
         let (results, plots) = results("kill").await;
-        assert_eq!(rows(&results), [("kill", 3)]);
+        assert_eq!(rows(&results), [("kill", 4)]);
         assert_eq!(plots, ["kill"]);
     }
 
@@ -150,8 +150,8 @@ mod tests {
     async fn the_pause_and_network_scenarios_produce_their_table_rows_and_plots() {
         let (results, plots) = results("pause,lost-host,cut-link,isolated,distance").await;
         let expected = [
-            ("pause", 3),
-            ("lost-host", 3),
+            ("pause", 4),
+            ("lost-host", 4),
             ("cut-link", 4),
             ("isolated", 1),
             ("distance", 6),
