@@ -5,5 +5,6 @@ mod examples;
 mod flawed_engines;
 mod libraries;
 mod outside_engines;
+mod redb_4;
 mod settings;
 mod wrong_engine;
