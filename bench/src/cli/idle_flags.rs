@@ -57,7 +57,7 @@ pub(crate) fn warnings(command: &str, matches: &ArgMatches) -> Vec<String> {
         let chosen = match *argument {
             "systems" if is_given(&"installed") => None,
             "op" if is_given(&"workload") || is_given(&"property") => None,
-            "systems" => values("system").or(values("systems")),
+            "systems" => ["target", "system", "systems"].into_iter().find_map(values),
             "engines" if command == "big" => values("engine"),
             other => values(other),
         };

@@ -26,6 +26,9 @@ pub(crate) struct LoadArgs {
     /// The system: varve, varve-etcd, etcd, redis, nats or zookeeper, or NAME=PATH of its program.
     #[arg(default_value = "varve")]
     system: System,
+    /// The system as a flag, for scripts that add it to a list of flags.
+    #[arg(long, hide = true, conflicts_with = "system")]
+    target: Option<System>,
     /// Client endpoints of a running cluster.
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
@@ -45,7 +48,7 @@ pub(crate) struct LoadArgs {
 /// Measures each operation in turn and prints the results. Returns whether every answer was
 /// right and no acknowledged write is missing.
 pub(crate) async fn run(args: &LoadArgs) -> Result<bool> {
-    let system = &args.system;
+    let system = args.target.as_ref().unwrap_or(&args.system);
     let shape = &args.shape;
     system.target.check(&args.op, shape)?;
     if system.binary.is_some() && args.nodes.is_none() {
