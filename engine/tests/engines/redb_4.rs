@@ -4,8 +4,9 @@
 use std::fs::File;
 
 use flate2::read::GzDecoder;
-use varve_engine::backend::{self, Options};
+use varve_engine::backend::Options;
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::engines::registry;
 use varve_engine::mvcc::Store;
 
 #[test]
@@ -16,7 +17,7 @@ fn a_store_of_redb_4_opens_with_all_its_keys() {
     tar::Archive::new(archive)
         .unpack(&folder)
         .expect("an archive");
-    let opened = backend::open_store(
+    let opened = registry::open_store(
         "redb",
         &PsyncDisk::new(),
         folder.path(),
