@@ -1,4 +1,4 @@
-//! The parts of higher layers that programs reach through `backend`. This crate imports them from their
+//! The parts of hidden modules that programs reach through `backend`. This crate imports them from their
 //! own modules.
 
 #[doc(inline)]
@@ -7,8 +7,10 @@ pub use crate::compression::compressed::Compression;
 pub use crate::engines::adapter::database::{Changes, Database, Fallible, View, Wrapped};
 #[doc(inline)]
 pub use crate::engines::registry::{
-    Options, open, register, register_database, register_with_settings,
+    Opener, Options, open, register, register_database, register_with_settings,
 };
+#[doc(inline)]
+pub use crate::job::JobStatus;
 
 /// A test suite for any storage engine: start with [`check_database`](conformance::check_database), or
 /// with [`Suite`](conformance::Suite) for a [`Backend`](super::Backend).

@@ -143,4 +143,4 @@ pub use crate::btree::Options as BtreeOptions;
 #[doc(inline)]
 pub use crate::mvcc::{CommandResponse, Limits, MvccError, MvccReport, View};
 #[doc(inline)]
-pub use crate::wal::{WalConfig, WalError, WalStats};
+pub use crate::wal::{Histogram, WalConfig, WalError, WalStats};

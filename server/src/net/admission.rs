@@ -22,7 +22,7 @@ pub(crate) const MAX_METRICS_CLIENTS: usize = 32;
 
 /// The open connections of a port.
 #[derive(Debug)]
-pub struct Admission {
+pub(crate) struct Admission {
     users: &'static str,
     limit: usize,
     log_limit: LogLimit,
@@ -40,7 +40,7 @@ struct OpenConnections {
 
 impl Admission {
     /// Admits at most `limit` connections at once. `users` describes them in the log.
-    pub fn new(users: &'static str, limit: usize) -> Arc<Self> {
+    pub(crate) fn new(users: &'static str, limit: usize) -> Arc<Self> {
         Arc::new(Self {
             users,
             limit,

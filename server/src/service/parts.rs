@@ -48,6 +48,7 @@ pub struct HttpSettings {
     /// Whether `/metrics` adds a latency histogram for each gRPC method (`--metrics extensive`).
     pub extensive_metrics: bool,
     /// Limits log lines about failed health checks and refused HTTP requests.
+    #[doc(hidden)]
     pub health_log: LogLimit,
     /// Logs the hosts and origins of refused HTTP requests.
     pub(crate) refused_log: OncePerText,

@@ -50,6 +50,7 @@ pub struct Service {
     /// The handle for requests to the local Raft node.
     pub node: NodeHandle,
     /// The open watches.
+    #[doc(hidden)]
     pub hub: Arc<Hub>,
     /// The passwords and tokens of clients.
     pub login: Arc<Login>,
@@ -62,6 +63,7 @@ pub struct Service {
     /// Counters for `/metrics`.
     pub metrics: Arc<Metrics>,
     /// Logs slow requests.
+    #[doc(hidden)]
     pub slow_log: SlowLog,
     /// Limits for client requests.
     pub limits: RequestLimits,
@@ -74,6 +76,7 @@ pub struct Service {
     /// at a time.
     pub(crate) exports: Arc<tokio::sync::Mutex<PathBuf>>,
     /// The audit log, if there is one.
+    #[doc(hidden)]
     pub audit: Option<Arc<AuditLog>>,
     /// Maximum number of concurrent gRPC calls per connection (`--max-concurrent-streams`).
     pub max_streams: u32,

@@ -20,13 +20,16 @@ use crate::api::Peer;
 use crate::config::{Config, Port, SERVES_GRPC};
 use crate::frontend::binary::Connection;
 use crate::frontend::http;
-use crate::net::admission::{Admission, Slot};
+use crate::net::admission::Admission;
 use crate::net::socket::{Arrivals, set_options};
 use crate::net::tls::{self, Acceptor};
 use crate::service::Service;
 use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::metrics::{OpenGuard, add};
 use crate::tuning::{PREFACE_POLL_INTERVAL, WARNING_INTERVAL};
+
+#[doc(inline)]
+pub use crate::net::admission::Slot;
 
 /// Number of unanswered probes before the connection of a silent client is closed.
 const KEEPALIVE_PROBES: u32 = 6;
@@ -107,7 +110,7 @@ pub enum Protocols {
 }
 
 /// Accepts client connections.
-pub struct ClientPort {
+pub(crate) struct ClientPort {
     service: Arc<Service>,
     port: Port,
     protocols: Protocols,
@@ -134,7 +137,7 @@ fn keepalive(config: &Config) -> Option<TcpKeepalive> {
 
 impl ClientPort {
     /// Returns a port for clients, or for metrics and health checks.
-    pub fn new(
+    pub(crate) fn new(
         service: Arc<Service>,
         config: &Config,
         port: Port,
