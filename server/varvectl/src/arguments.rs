@@ -417,7 +417,7 @@ switches! {
         #[arg(long, default_value = "default=http://localhost:2380")]
         pub(crate) initial_cluster: String,
         /// Initial cluster token for the cluster during restore bootstrap
-        #[arg(long, default_value = "etcd-cluster")]
+        #[arg(long, default_value = "etcd-cluster", allow_hyphen_values = true)]
         pub(crate) initial_cluster_token: String,
         /// List of this member's peer URLs to advertise to the rest of the cluster
         #[arg(long, default_value = "http://localhost:2380")]

@@ -124,6 +124,11 @@ mod tests {
     fn command_lines_that_etcdctl_accepts_are_accepted() {
         for args in [
             &["get", "a", "b", "c", "--rev", "-5", "--prefix=false"][..],
+            &["get", "k", "--auth-jwt-token", "-kQ"],
+            &["get", "k", "--user", "-me", "--password", "--Q"],
+            &["user", "add", "me", "--new-user-password", "-Q"],
+            &["make-mirror", "b:1", "--dest-password", "-Q"],
+            &["snapshot", "restore", "f", "--initial-cluster-token", "-Q"],
             &["compact", "5"],
             &["comp", "--physical=true", "5"],
             &["endp", "stat", "--cluster"],

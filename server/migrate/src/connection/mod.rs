@@ -66,13 +66,18 @@ pub struct ConnectionFlags {
     #[arg(long, global = true, optional_switch())]
     pub insecure_skip_tls_verify: Option<bool>,
     /// User name and password; varvectl prompts if the password is omitted
-    #[arg(long, global = true, value_name = "NAME[:PASSWORD]")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "NAME[:PASSWORD]",
+        allow_hyphen_values = true
+    )]
     pub user: Option<String>,
     /// Password of the user, if --user does not include it
-    #[arg(long, global = true)]
+    #[arg(long, global = true, allow_hyphen_values = true)]
     pub password: Option<String>,
     /// Token to authenticate with, instead of --user and --password
-    #[arg(long, global = true, value_name = "TOKEN")]
+    #[arg(long, global = true, value_name = "TOKEN", allow_hyphen_values = true)]
     pub auth_jwt_token: Option<String>,
     /// The name that server certificates must have instead of the endpoint's host.
     #[arg(skip)]

@@ -55,7 +55,7 @@ switches! {
         no_password,
     } {
         /// Supply password from the command line flag
-        #[arg(long, default_value = "", hide_default_value = true, value_name = "PASSWORD")]
+        #[arg(long, default_value = "", hide_default_value = true, value_name = "PASSWORD", allow_hyphen_values = true)]
         new_user_password: String,
         #[command(flatten)]
         password: NewPassword,

@@ -65,7 +65,7 @@ switches! {
         #[arg(long, default_value = "", hide_default_value = true, value_name = "NAME[:PASSWORD]")]
         dest_user: String,
         /// Password of the destination user, if --dest-user does not include it
-        #[arg(long, value_name = "PASSWORD")]
+        #[arg(long, value_name = "PASSWORD", allow_hyphen_values = true)]
         dest_password: Option<String>,
         /// Mirror only changes from this revision on, without copying the existing keys first
         #[arg(long, default_value = "0", value_parser = parse_int, allow_hyphen_values = true)]
