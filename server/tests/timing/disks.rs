@@ -411,12 +411,14 @@ fn watches_fail_over_from_a_leader_whose_store_file_cannot_grow() {
         let update = tokio::time::timeout(PATIENCE, watch.next()).await;
         assert_eq!(update.unwrap().unwrap().unwrap().events[0].kv.value, b"v");
     });
-    // Both the open watch and a new one must fail as unavailable, not as cancelled. An etcd client
-    // resumes a stream that fails, even one that never opened successfully.
+    // Clients resume a watch that breaks off, but not one that is cancelled or ends with an error.
     for stream in [stream, open_stream()] {
-        let rest = stream.body();
-        assert!(rest.contains("Service Unavailable"), "{rest}");
-        assert!(!rest.contains("canceled"), "{rest}");
+        let rest = common::http::rest_of(stream.into_connection());
+        assert!(
+            !rest.contains("canceled") && !rest.contains("error"),
+            "{rest}"
+        );
+        assert!(!rest.ends_with("0\r\n\r\n"), "a complete reply: {rest}");
     }
     assert!(!full.ready().0);
     wait_until("it does not lead", || {
