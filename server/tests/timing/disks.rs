@@ -413,7 +413,7 @@ fn watches_fail_over_from_a_leader_whose_store_file_cannot_grow() {
     });
     // Clients resume a watch that breaks off, but not one that is cancelled or ends with an error.
     for stream in [stream, open_stream()] {
-        let rest = common::http::rest_of(stream.into_connection());
+        let rest = rest_of(stream.into_connection());
         assert!(
             !rest.contains("canceled") && !rest.contains("error"),
             "{rest}"
