@@ -36,7 +36,7 @@ const ENGINE_LAYERS: &str = "lib db trace pipeline mvcc
 const RELEASED_PATHS: &str = "/engine/src/backend/released.rs";
 
 /// The modules of the B+tree, from the top down.
-const BTREE_LAYERS: &str = "mod tests verify operations write store scrub_position space read file value_log thresholds page";
+const BTREE_LAYERS: &str = "mod tests verify operations write store scrub_position space read file repair value_log thresholds page";
 
 /// The modules of `varve-bench`, from the top layer down: the commands, their shared support code,
 /// load generation, and utilities.

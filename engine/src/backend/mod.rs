@@ -28,6 +28,7 @@
 pub(crate) mod error;
 pub(crate) mod held;
 pub(crate) mod lookahead;
+mod lost;
 pub(crate) mod names;
 mod released;
 #[doc(hidden)]
@@ -40,6 +41,7 @@ mod upkeep;
 pub use error::{BackendError, Result};
 #[doc(hidden)]
 pub use lookahead::Lookahead;
+pub(crate) use lost::{keys_around, lost_spans};
 pub use names::names;
 pub use released::*;
 pub(crate) use scrub::DamageLog;
@@ -49,8 +51,9 @@ pub use traits::{Backend, Batch, Read, Snapshot};
 pub(crate) use traits::{first_key, put_with_copy};
 pub(crate) use types::{ALL_KEYS, PackedEntries, break_if, break_on_error, successor};
 pub use types::{
-    Applied, Bounds, CheckReport, Direction, Encoding, Entry, Header, Headers, Keep, MAX_TREES,
-    Original, Peek, PeekVisitor, Stats, Sums, TreeId, VacuumExtent, ValueStats, Visitor, is_empty,
+    Applied, Bounds, CheckReport, Direction, Encoding, Entry, Header, Headers, Keep, KeySpan,
+    ListVisitor, Listed, MAX_TREES, Original, Peek, PeekVisitor, Stats, Sums, TreeId, VacuumExtent,
+    ValueStats, Visitor, is_empty,
 };
 pub(crate) use upkeep::CheckpointPace;
 pub use upkeep::{CheckpointReason, Upkeep};

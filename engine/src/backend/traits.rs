@@ -7,8 +7,9 @@ use std::sync::Arc;
 use super::error::Result;
 use super::scrub::{Damage, ScrubStep};
 use super::types::{
-    ALL_KEYS, Applied, Bounds, CheckReport, Direction, Encoding, Entry, Headers, Keep, MAX_TREES,
-    Original, Peek, PeekVisitor, Stats, Sums, TreeId, VacuumExtent, ValueStats, Visitor,
+    ALL_KEYS, Applied, Bounds, CheckReport, Direction, Encoding, Entry, Headers, Keep, ListVisitor,
+    Listed, MAX_TREES, Original, Peek, PeekVisitor, Stats, Sums, TreeId, VacuumExtent, ValueStats,
+    Visitor,
 };
 use super::upkeep::CheckpointReason;
 
@@ -123,6 +124,21 @@ pub trait Backend: Send + Sync {
     /// or an earlier process, and a cache may hide it. Later values must be readable without the
     /// values that are stored now.
     fn suspect_damage(&self) {}
+
+    /// Asks that the entries of `tree`, which is small, survive damage to any one page. This holds
+    /// from the next checkpoint on, for values that were put [near](Batch::put_near) their key or
+    /// [apart](Batch::put_apart).
+    fn keep_twice(&self, _tree: TreeId) {}
+
+    /// Lists the keys of `tree` in the newest state in order, until `visit` returns `Break`. The
+    /// B+tree reads no value, and goes on after a damaged page.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Read::get`], if the engine cannot go on.
+    fn list_keys(&self, tree: TreeId, visit: &mut ListVisitor<'_>) -> Result<()> {
+        let visit = &mut |key: &[u8], _: Peek<'_>| visit(Listed::Key(key));
+        (self.snapshot()?).peek_scan(tree, ALL_KEYS, Direction::Forward, visit)
+    }
 
     // ---- Optional: when the engine needs free space, a checkpoint or a vacuum. ----
 
@@ -431,6 +447,15 @@ pub trait Batch: Read {
     /// Lets the rest of the batch use the space that the engine reserves for a full disk. This is
     /// for changes that free space, and for changes that can no longer be rejected.
     fn use_reserve(&mut self) {}
+
+    /// Removes the entries of the [lost](Listed::Lost) page that would hold `key`, so that its keys
+    /// can be written again. Does nothing if that page is readable.
+    ///
+    /// # Errors
+    /// Those [of changes](Batch#errors-of-changes).
+    fn discard_lost(&mut self, _tree: TreeId, _key: &[u8]) -> Result<()> {
+        Ok(())
+    }
 
     // ---- Optional: hints about coming reads, and the work of a vacuum. ----
 

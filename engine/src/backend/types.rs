@@ -115,6 +115,34 @@ pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
+/// The keys from `start` up to, but without, `end`. The default has all keys.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct KeySpan {
+    /// The lowest key.
+    pub start: Vec<u8>,
+    /// The key after the highest one, or `None` if there is no highest one.
+    pub end: Option<Vec<u8>>,
+}
+
+impl KeySpan {
+    /// Returns whether `key` is among these keys.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        *self.start <= *key && self.end.as_deref().is_none_or(|end| key < end)
+    }
+}
+
+/// A finding of [`Backend::list_keys`](super::Backend::list_keys).
+#[derive(Debug, Clone, Copy)]
+pub enum Listed<'l> {
+    /// A key of the tree.
+    Key(&'l [u8]),
+    /// The keys that a damaged page may have held.
+    Lost(&'l KeySpan),
+}
+
+/// Called with each finding of a listing, until it returns `Break`.
+pub type ListVisitor<'v> = dyn FnMut(Listed<'_>) -> ControlFlow<()> + 'v;
+
 /// The order of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {

@@ -29,6 +29,7 @@
 //! | `space` | allocates and frees pages, and decides when to get space back |
 //! | `read` | finds keys, scans ranges and counts them |
 //! | `file` | maps the file, and pins the states that readers see |
+//! | `repair` | computes the content of a damaged page from other pages |
 //! | `value_log` | appends values, and plans their garbage collection |
 //! | `thresholds` | reads the settings |
 //! | [`page`] | defines the bytes |
@@ -39,6 +40,7 @@ mod file;
 mod operations;
 pub mod page;
 mod read;
+mod repair;
 mod scrub_position;
 mod space;
 mod store;
@@ -58,8 +60,8 @@ use self::scrub_position::ScrubPosition;
 use self::store::TreeStore;
 use self::verify::{check, scrub};
 use crate::backend::{
-    ALL_KEYS, Applied, Backend, Batch, CheckReport, CheckpointReason, Damage, Direction, Result,
-    ScrubStep, Snapshot, Stats, VacuumExtent, ValueStats, first_key,
+    ALL_KEYS, Applied, Backend, Batch, CheckReport, CheckpointReason, Damage, Direction, KeySpan,
+    ListVisitor, Result, ScrubStep, Snapshot, Stats, TreeId, VacuumExtent, ValueStats, first_key,
 };
 use crate::disk::{Disk, recent_memory_bytes};
 use crate::tuning::{DENSE_WRITES_PER_SEGMENT, DIRTY_MEMORY_DIVISOR, MIN_DIRTY_BYTES};
@@ -94,7 +96,7 @@ impl Btree {
     /// # Errors
     ///
     /// Fails with the disk's error, with `Foreign` if the file belongs to another program, and
-    /// with `Damaged` if both meta pages or the free map cannot be read.
+    /// with `Damaged` if both meta pages cannot be read.
     ///
     /// If one meta page is damaged, the store may open at the previous checkpoint. The caller must
     /// check that its log reaches back to [`Backend::durable`].
@@ -270,5 +272,19 @@ impl Backend for Btree {
 
     fn suspect_damage(&self) {
         self.store.space().suspect_damage();
+    }
+
+    fn keep_twice(&self, tree: TreeId) {
+        self.store.page_file().repairer().kept_twice = Some(tree);
+    }
+
+    fn list_keys(&self, tree: TreeId, visit: &mut ListVisitor<'_>) -> Result<()> {
+        let pin = self.store.published().pin();
+        if let Some(root) = pin.roots[tree.index()?].page {
+            let view = self.store.page_file().pinned(&pin);
+            // The visitor knows whether it has stopped the listing.
+            let _ = read::list(view, root, &KeySpan::default(), 0, visit);
+        }
+        Ok(())
     }
 }

@@ -12,8 +12,8 @@ use super::call::{BATCH, Call};
 use super::tape::Tape;
 use crate::backend::{
     Applied, Backend, Batch, Bounds, CheckReport, CheckpointReason, Damage, Direction, Entry,
-    Headers, Keep, Peek, PeekVisitor, Read, Result, ScrubStep, Snapshot, Stats, Sums, TreeId,
-    VacuumExtent, ValueStats, Visitor,
+    Headers, Keep, ListVisitor, Peek, PeekVisitor, Read, Result, ScrubStep, Snapshot, Stats, Sums,
+    TreeId, VacuumExtent, ValueStats, Visitor,
 };
 use crate::forward::forward;
 
@@ -90,6 +90,8 @@ impl Backend for RecordedBackend {
         fn resume_scrub(&self, position: &[u8]);
         fn damage(&self) -> Damage;
         fn suspect_damage(&self);
+        fn keep_twice(&self, tree: TreeId);
+        fn list_keys(&self, tree: TreeId, visit: &mut ListVisitor<'_>) -> Result<()>;
     }
 }
 
@@ -360,6 +362,7 @@ impl Batch for Recorded<Box<dyn Batch + '_>, BatchNotes<'_>> {
         fn keeps_without_copy(&self, length: usize) -> bool;
         fn reserve(&mut self, bytes: usize) -> Result<()>;
         fn use_reserve(&mut self);
+        fn discard_lost(&mut self, tree: TreeId, key: &[u8]) -> Result<()>;
         fn prefer_speed(&mut self);
         fn keep_headers(&mut self, headers: Arc<dyn Headers>) -> bool;
         fn prefetch(&self, tree: TreeId, keys: &[&[u8]]);

@@ -102,13 +102,17 @@ fn judge(disk: &SimDisk, model: &Model) -> Verdict {
     if snapshot.applied() == model.applied {
         compare_all(&*snapshot, model).expect("undamaged content");
     }
-    Verdict::Harmless
+    // A repair is reported too.
+    store.damage().first.map_or(Verdict::Harmless, |what| {
+        let engine = "repair";
+        Verdict::Found(BackendError::Corrupt { engine, what })
+    })
 }
 
 pub(crate) fn is_damage(error: &BackendError) -> bool {
     matches!(
         error,
-        BackendError::Damaged { .. } | BackendError::Foreign { .. }
+        BackendError::Damaged { .. } | BackendError::Corrupt { .. } | BackendError::Foreign { .. }
     )
 }
 

@@ -21,6 +21,7 @@ mod inspect;
 mod large_pages;
 mod pace;
 mod readers;
+mod repair;
 mod scrub;
 mod trailers;
 mod vacuum;

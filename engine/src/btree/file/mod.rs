@@ -7,6 +7,7 @@ mod misses;
 mod page_bits;
 mod page_file;
 mod published_states;
+mod repairs;
 mod residency;
 mod value_checks;
 mod view;

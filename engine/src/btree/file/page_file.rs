@@ -29,10 +29,11 @@ use rustc_hash::FxHashSet;
 use super::misses::Misses;
 use super::page_bits::PageBits;
 use super::published_states::Pin;
+use super::repairs::Repairs;
 use super::value_checks::ValueChecks;
 use super::view::{StateView, ViewSource};
 use crate::activity::Activity;
-use crate::backend::{BackendError, DamageLog, Result};
+use crate::backend::{BackendError, DamageLog, Result, TreeId};
 use crate::btree::page::{
     self, Extent, Kind, META_PAGES, PAGE_BYTES, PageDamage, PageNumber, SEGMENT_BYTES, StateNumber,
     TreePage, extent_of, run_pages,
@@ -88,6 +89,7 @@ pub(crate) struct PageFile {
     pub(super) condemned: Mutex<BTreeSet<PageNumber>>,
     /// Damaged pages found so far.
     damage: DamageLog,
+    pub(super) repairs: Repairs,
     pub(crate) misses: Misses,
 }
 
@@ -115,6 +117,8 @@ pub(crate) struct BatchToken {
     birth: StateNumber,
     /// The page after the one that was created last, to detect sequential page allocation.
     next_page: PageNumber,
+    /// The tree that new pages belong to.
+    pub(crate) tree: Option<TreeId>,
     pub(crate) updates: Updates,
     pub(crate) appender: Appender,
 }
@@ -165,6 +169,7 @@ impl PageFile {
             split_groups: Mutex::default(),
             condemned: Mutex::default(),
             damage: DamageLog::default(),
+            repairs: Repairs::default(),
             misses: Misses::default(),
         })
     }
@@ -363,6 +368,7 @@ impl PageFile {
         // SAFETY: the page is inside the file, and nobody reads free pages.
         let page = unsafe { &mut *self.address(number) };
         page.identify(token.birth, number);
+        page.set_tree(token.tree);
         self.set_verified(number);
         page
     }
@@ -459,7 +465,7 @@ impl PageFile {
         self.verified.contains(Extent::one(number))
     }
 
-    fn set_verified(&self, number: PageNumber) {
+    pub(super) fn set_verified(&self, number: PageNumber) {
         self.verified.insert(Extent::one(number));
     }
 
@@ -477,8 +483,16 @@ impl PageFile {
         Ok(())
     }
 
-    /// Returns a page that already existed when the store was opened. Fails if the page is corrupt.
+    /// Returns a page that already existed when the store was opened. Fails if the page is corrupt
+    /// beyond repair.
     pub(super) fn checked(&self, number: PageNumber, run: bool) -> Result<&TreePage> {
+        match self.checked_as_it_is(number, run) {
+            Err(error) if self.repair(number) => self.check(number, run).map_err(|_| error),
+            checked => checked,
+        }
+    }
+
+    fn checked_as_it_is(&self, number: PageNumber, run: bool) -> Result<&TreePage> {
         self.check_condemned(number)?;
         let page = self.check(number, run);
         let page = page.map_err(|what| self.damaged(number, what))?;
@@ -566,7 +580,7 @@ impl PageFile {
     }
 
     /// Marks a page as corrupt, on disk or in memory, so that all later reads of it fail. The mark
-    /// is cleared only when a batch rewrites the page. Marking the first page of a value segment
+    /// is cleared only by a repair, or when a batch rewrites the page. Marking the first page of a value segment
     /// marks the whole segment.
     pub(crate) fn condemn(&self, number: PageNumber) {
         lock(&self.condemned).insert(number);
@@ -575,6 +589,7 @@ impl PageFile {
         if number == segment.page {
             self.checks.verified.remove(segment);
         }
+        self.repair(number);
     }
 
     /// Fills in the checksum of a new page. An overflow run gets its checksum when it is written.

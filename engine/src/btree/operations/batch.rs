@@ -22,9 +22,9 @@ use crate::btree::page::{
 };
 use crate::btree::read::{self, TreeCursor, sums};
 use crate::btree::space::Vacuum;
-use crate::btree::store::TreeStore;
+use crate::btree::store::{NAME, TreeStore};
 use crate::btree::value_log::{StepEnd, VacuumPass};
-use crate::btree::write::{BatchPages, TreeWriter, bulk, check_length, prefetch};
+use crate::btree::write::{BatchPages, Discarded, TreeWriter, bulk, check_length, prefetch};
 use crate::mutations::{Mutation, is_on};
 use crate::threads::MutexGuard;
 use crate::tuning::{MAX_NEAR_BYTES, VACUUM_STEP_BYTES};
@@ -43,6 +43,8 @@ pub(crate) struct WriteBatch<'b> {
     /// A reusable buffer for the leaf payload of a new value.
     payload: Vec<u8>,
     headers: Option<Arc<dyn Headers>>,
+    /// The count of branches that repairs had reshaped when the batch began.
+    reshaped_branches: u64,
     /// The error that made the batch unusable.
     broken: Option<String>,
 }
@@ -72,6 +74,14 @@ impl<'b> WriteBatch<'b> {
         Self::new(store)
     }
 
+    /// Publishes the state that follows a recount of the space. The pages of the old free map are
+    /// free now. Their next content has a later birth, so no open after a crash takes it for that map.
+    pub(crate) fn publish_recount(store: &'b TreeStore) -> Result<()> {
+        let mut batch = Self::new(store)?;
+        batch.state.has_leaks = false;
+        batch.finish(batch.state.applied)
+    }
+
     fn new(store: &'b TreeStore) -> Result<Self> {
         let mut vacuum = store.writer();
         store.check_writable()?;
@@ -89,6 +99,7 @@ impl<'b> WriteBatch<'b> {
             kept: Vec::new(),
             payload: Vec::new(),
             headers: None,
+            reshaped_branches: store.page_file().reshaped_branches(),
             broken: None,
         })
     }
@@ -126,6 +137,7 @@ impl<'b> WriteBatch<'b> {
         self.check_broken()?;
         let index = usize::from(tree.0);
         root_of(&self.state.roots, tree)?;
+        self.pages.work_on(index);
         let done = operation(&mut TreeWriter {
             pages: &mut self.pages,
             tree: index,
@@ -209,6 +221,10 @@ impl<'b> WriteBatch<'b> {
     fn finish(&mut self, applied: Applied) -> Result<()> {
         self.check_broken()?;
         self.store.check_writable()?;
+        if self.store.page_file().reshaped_branches() != self.reshaped_branches {
+            let what = "a branch was repaired during this write, which had no effect; repeat it";
+            return Err(BackendError::corrupt(NAME, what));
+        }
         self.pages.flush().map_err(|error| self.note(error))?;
         self.state.number = self.pages.birth();
         self.state.saved_bytes = self.pages.saved_bytes;
@@ -371,6 +387,12 @@ impl Batch for WriteBatch<'_> {
 
     fn delete_range(&mut self, tree: TreeId, bounds: Bounds<'_>) -> Result<u64> {
         self.write(tree, |writer| writer.delete_range(bounds))
+    }
+
+    fn discard_lost(&mut self, tree: TreeId, key: &[u8]) -> Result<()> {
+        let discarded = self.write(tree, |writer| writer.discard(key))?;
+        self.state.has_leaks |= discarded == Discarded::WithLeaks;
+        Ok(())
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<()> {

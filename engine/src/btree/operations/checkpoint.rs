@@ -11,12 +11,14 @@
 //! - The other meta page gets the same state only after the first one is durable.
 //! - After a failed write or sync the store is read-only. The same data is never synced again.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::truncation;
+use super::{copies, truncation};
 use crate::backend::{Applied, BackendError, Result};
 use crate::btree::file::{PageFile, StateView, disk_error};
-use crate::btree::page::{Extent, META_PAGES, Meta, PageNumber, SECTOR_BYTES, bits_of};
+use crate::btree::page::{Extent, META_PAGES, Meta, PageNumber, SECTOR_BYTES, StoreState, bits_of};
+use crate::btree::repair::Checkpointed;
 use crate::btree::space::{FreeMap, NewPages, ZONE_PAGES};
 use crate::btree::store::{NAME, TreeStore};
 use crate::mutations::{Mutation, is_on};
@@ -46,13 +48,17 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
     store.check_writable()?;
     let _guard = StopWritesOnPanic(store);
 
+    let kept_twice = store.page_file().repairer().kept_twice;
+    let root_to_copy = |state: &StoreState| state.roots.get(usize::from(kept_twice?.0))?.page;
+
     // Publishing a batch holds the same lock, so the state and its pages match.
     let (pin, live, segments, mut new_pages) = {
         let mut space = store.space();
         let pin = store.published().seal();
         let damage = store.page_file().damage_log();
         let is_map_damaged = || last.free_map.pages().any(|page| damage.has(page.0));
-        if pin.number == last.meta.state.number && !is_map_damaged() {
+        let lacks_copies = last.meta.copies.is_none() && root_to_copy(&pin).is_some();
+        if pin.number == last.meta.state.number && !is_map_damaged() && !lacks_copies {
             drop((pin, space));
             store.recycle();
             truncation::after_checkpoint(store)?;
@@ -62,7 +68,7 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
         (
             pin,
             space.live(),
-            space.segments().table().into(),
+            Arc::<[_]>::from(space.segments().table()),
             space.take_new_pages(),
         )
     };
@@ -83,10 +89,21 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
     fill_checksums(page_file, view, &new_pages.without_checksum, is_cold)
         .map_err(|error| store.stop_writes(error))?;
 
+    let copies = root_to_copy(&state).map(|root| copies::of_tree(page_file, view, root));
+
     // Takes the file's length before the sync, so that the sync makes this length durable.
     let (free_map, end) = {
         let mut space = store.space();
-        match last.free_map.plan(page_file, &mut space, live, segments) {
+        let mut plan = |copies: &[u64]| {
+            let segments = Arc::clone(&segments);
+            (last.free_map).plan(page_file, &mut space, live.clone(), segments, copies.into())
+        };
+        let planned = match plan(copies.as_deref().unwrap_or_default()) {
+            // The reserve has no room for copies, and a full disk needs this checkpoint.
+            Err(error) if error.is_no_space() && copies.is_some() => plan(&[]),
+            planned => planned,
+        };
+        match planned {
             Ok(plan) => (plan, page_file.end()),
             Err(error) => {
                 space.add_unwritten(&new_pages);
@@ -100,6 +117,7 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
         end,
         directory: free_map.directory.first().copied(),
         segments: free_map.table.first().copied(),
+        copies: free_map.first_copy_page(),
         is_version_2: false,
     };
     free_map.write(page_file, state.number, &last.free_map);
@@ -118,6 +136,12 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
     }
 
     let replaced = last.free_map.replaced_by(&free_map);
+    page_file.repairer().follow(Checkpointed {
+        state,
+        live,
+        segments,
+        copies: Arc::clone(&free_map.copies),
+    });
     store.space().durable = free_map.used();
     last.meta = meta;
     last.free_map = free_map;

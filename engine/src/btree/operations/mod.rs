@@ -2,7 +2,9 @@
 
 mod batch;
 mod checkpoint;
+mod copies;
 mod open;
+mod recount;
 mod snapshot;
 pub(super) mod truncation;
 mod warm_up;

@@ -19,14 +19,21 @@
 //! | none | the valid meta page counts, and replaces the damaged one |
 //! | found, and the caller's log has all its changes | the same. The caller checks that its log reaches back. If pages were reused since, their birth shows it |
 //! | found otherwise | error: damaged |
+//!
+//! A damaged free map is [rebuilt](super::recount) from the trees.
 
 use std::path::Path;
 use std::sync::Arc;
 
+use super::batch::WriteBatch;
 use super::checkpoint::copy_meta;
+use super::recount::Recount;
 use crate::backend::{BackendError, Result};
 use crate::btree::file::{BatchToken, PageFile, damaged, disk_error};
-use crate::btree::page::{self, FoundMeta, META_PAGES, Meta, PAGE_BYTES, PageNumber};
+use crate::btree::page::{
+    self, ChunkWords, FoundMeta, META_PAGES, Meta, PAGE_BYTES, PageNumber, is_in,
+};
+use crate::btree::repair::Checkpointed;
 use crate::btree::space::{FreeMap, Space};
 use crate::btree::store::{LastCheckpoint, TreeStore};
 use crate::btree::thresholds::Thresholds;
@@ -79,53 +86,113 @@ pub(crate) fn open(
         None => create(disk, &*file)?,
     };
     let bytes = file.len().map_err(disk_error)?;
-    let end = bytes / PAGE_BYTES as u64;
     let most_bytes = options.map_bytes.max(2 * bytes as usize);
     let mut page_file = PageFile::new(file, most_bytes, meta.state.number)?;
     if chosen.is_some() {
         page_file.sync_written_back()?;
     }
-    let token = BatchToken::new(meta.state.number);
-    let missing = |page| {
-        let what = format!(
-            "is missing: the store has {} pages, its file only {end}",
-            meta.end
-        );
-        page_file.damaged(page, what)
-    };
-    let free_map = FreeMap::load(page_file.working(&token), &meta);
-    let free_map = free_map.map_err(|error| match error {
-        BackendError::Damaged { page, .. } if page >= end => missing(PageNumber(page)),
-        error => error,
-    })?;
-    // A vacuum may have truncated free pages after the checkpoint. A missing page that the
-    // checkpoint uses means damage.
-    if let Some(page) = (end..meta.end)
-        .map(PageNumber)
-        .find(|page| free_map.is_used(*page))
-    {
-        return Err(missing(page));
-    }
-    let last = LastCheckpoint { meta, free_map };
+    let (last, recounted) = load_checkpoint(&page_file, meta)?;
     let other = &found[other_page(&meta).0 as usize];
     let may_replace_other = check_other_meta(&page_file, &last, other, coverage)?;
     let free_map = &last.free_map;
+    let is_recounted = recounted.is_some();
+    if is_recounted && !may_replace_other && other.valid().is_none() {
+        // A later checkpoint may have reused the pages, so they would only seem damaged.
+        let what = "is not the newest meta page, and its free map is lost: restore a backup";
+        return Err(page_file.damaged(meta.page(), what));
+    }
     page_file.opened_segments = Arc::clone(&free_map.segments);
+    let live = recounted.clone().unwrap_or_else(|| free_map.live());
+    let used = recounted.unwrap_or_else(|| free_map.used());
+    allow_repairs(&page_file, &meta, free_map, live.clone());
     // Pages added to the file after the checkpoint are in no bitmap. They are free.
     let mut space = Space::new(
         page_file.end(),
         PageNumber(META_PAGES),
-        free_map.live(),
+        live,
         &free_map.segments,
-        |page| free_map.is_used(page),
+        |page| is_in(&used, page),
     );
     space.thresholds = thresholds;
-    space.durable = free_map.used();
+    space.durable = used;
     let store = TreeStore::new(page_file, space, last);
     if may_replace_other {
         store.last_checkpoint().meta = copy_meta(&store, meta)?;
     }
+    if is_recounted {
+        WriteBatch::publish_recount(&store)?;
+    }
     Ok(store)
+}
+
+/// The pages that a state uses, as a bitmap.
+type LivePages = Vec<Arc<ChunkWords>>;
+
+/// Reads the free map of `meta`. If it is damaged or has leaks, returns a map without pages of its
+/// own, and the pages that the state was found to use.
+fn load_checkpoint(
+    page_file: &PageFile,
+    meta: Meta,
+) -> Result<(LastCheckpoint, Option<LivePages>)> {
+    let token = BatchToken::new(meta.state.number);
+    let view = page_file.working(&token);
+    let loaded = match FreeMap::load(view, &meta) {
+        Ok(free_map) => {
+            check_length(page_file, &meta, |page| free_map.is_used(page))?;
+            Some(free_map)
+        }
+        Err(BackendError::Damaged { page, .. }) => {
+            check_length(page_file, &meta, |missing| missing.0 == page)?;
+            None
+        }
+        Err(error) => return Err(error),
+    };
+    if loaded.is_some() && !meta.state.has_leaks {
+        let free_map = loaded.unwrap_or_default();
+        return Ok((LastCheckpoint { meta, free_map }, None));
+    }
+    let mut free_map = FreeMap::remains(view, &meta);
+    let live = loaded.as_ref().map(FreeMap::live).unwrap_or_default();
+    allow_repairs(page_file, &meta, &free_map, live);
+    match Recount::of(page_file, view, &meta.state, &free_map.segments) {
+        Ok(recount) => {
+            let path = page_file.path().display();
+            tracing::warn!("{path}: rebuilt the free map from the trees after damage");
+            free_map.segments = recount.segments.into();
+            Ok((LastCheckpoint { meta, free_map }, Some(recount.live)))
+        }
+        Err(error) => {
+            let free_map = loaded.ok_or(error)?;
+            Ok((LastCheckpoint { meta, free_map }, None))
+        }
+    }
+}
+
+/// Fails if a page that the checkpoint uses lies beyond the end of the file. A vacuum may have
+/// truncated free pages after the checkpoint.
+fn check_length(
+    page_file: &PageFile,
+    meta: &Meta,
+    is_used: impl Fn(PageNumber) -> bool,
+) -> Result<()> {
+    let end = page_file.end();
+    let Some(page) = (end..meta.end).map(PageNumber).find(|page| is_used(*page)) else {
+        return Ok(());
+    };
+    let what = format!(
+        "is missing: the store has {} pages, its file only {end}",
+        meta.end
+    );
+    Err(page_file.damaged(page, what))
+}
+
+fn allow_repairs(page_file: &PageFile, meta: &Meta, free_map: &FreeMap, live: LivePages) {
+    page_file.repairer().follow(Checkpointed {
+        state: meta.state,
+        live,
+        segments: Arc::clone(&free_map.segments),
+        copies: Arc::clone(&free_map.copies),
+    });
 }
 
 fn other_page(meta: &Meta) -> PageNumber {

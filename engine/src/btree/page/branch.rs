@@ -5,7 +5,8 @@
 
 use super::header::{BODY_BYTES, MAX_KEY_BYTES, SLOT_BYTES, TreePage};
 use super::numbers::PageNumber;
-use crate::backend::Sums;
+use super::slotted::joined;
+use crate::backend::{KeySpan, Sums};
 
 pub(crate) const CHILD_BYTES: usize = 24;
 
@@ -77,6 +78,18 @@ impl Child {
         bytes[8..16].copy_from_slice(&self.sums.entries.to_le_bytes());
         bytes[16..].copy_from_slice(&self.sums.bytes.to_le_bytes());
         bytes
+    }
+}
+
+impl KeySpan {
+    /// Returns the possible keys of a child of `branch`, whose own possible keys are these.
+    pub(crate) fn of_child(&self, branch: &TreePage, index: usize) -> Self {
+        let has_key = |index| (1..branch.count()).contains(&index);
+        let key = |index| has_key(index).then(|| joined(branch.key_parts(index)));
+        Self {
+            start: key(index).unwrap_or_else(|| self.start.clone()),
+            end: key(index + 1).or_else(|| self.end.clone()),
+        }
     }
 }
 

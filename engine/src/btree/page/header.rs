@@ -12,7 +12,8 @@
 //! | 10 | 2 | garbage: bytes of removed cells inside the heap |
 //! | 12 | 2 | length of the key prefix, which follows the header |
 //! | 14 | 2 | flags |
-//! | 16 | 8 | birth: the number of the state that made the page |
+//! | 16 | 7 | birth: the number of the state that made the page |
+//! | 23 | 1 | the tree of a leaf or a branch plus 1, or 0 if it is unknown |
 //! | 24 | 8 | number of the page itself |
 //!
 //! In the first page of an overflow run, offset 8 holds the length of its content as a u32.
@@ -27,6 +28,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
 use super::numbers::{PageNumber, StateNumber};
+use crate::backend::TreeId;
 
 /// Bytes of a page.
 pub const PAGE_BYTES: usize = 4096;
@@ -61,6 +63,7 @@ const GARBAGE: usize = 10;
 const PREFIX: usize = 12;
 const FLAGS: usize = 14;
 const BIRTH: usize = 16;
+const TREE: usize = 23;
 const NUMBER: usize = 24;
 
 const _: () = {
@@ -283,7 +286,24 @@ impl TreePage {
     }
 
     pub(crate) fn birth(&self) -> StateNumber {
-        StateNumber(self.u64_at(BIRTH))
+        StateNumber(self.u64_at(BIRTH) & (u64::MAX >> 8))
+    }
+
+    /// Returns the tree that a leaf or a branch belongs to. Only a repair needs it, and pages from
+    /// before format version 5 lack it.
+    pub(crate) fn tree(&self) -> Option<TreeId> {
+        self.byte(TREE).checked_sub(1).map(TreeId)
+    }
+
+    /// Sets the tree. [`TreePage::identify`] clears it.
+    pub(crate) fn set_tree(&mut self, tree: Option<TreeId>) {
+        self.span_mut(TREE..TREE + 1)[0] = tree.map_or(0, |tree| tree.0 + 1);
+    }
+
+    /// Returns all bytes of the page, with a new checksum.
+    pub(crate) fn sealed_bytes(&self) -> Vec<u8> {
+        let content = self.span(CRC_BYTES..PAGE_BYTES);
+        [&self.checksum().to_le_bytes(), content].concat()
     }
 
     pub(crate) fn number(&self) -> PageNumber {

@@ -52,6 +52,11 @@ impl PageLink {
         (page.is_leaf() || page.is_branch()) && self.level.is_none_or(|level| level == page.level())
     }
 
+    /// Returns whether `page` has the level, the birth and the counts that this link expects.
+    pub(crate) fn describes(self, page: &TreePage) -> bool {
+        self.fits(page) && page.birth() <= self.birth && page.own_sums() == self.sums
+    }
+
     /// Returns a description of the corruption if the entry and byte counts `found` in the page
     /// differ from the link's.
     pub(crate) fn wrong_sums(self, found: Sums) -> Option<String> {

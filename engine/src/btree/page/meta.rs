@@ -19,6 +19,8 @@
 //! | 64 | 192 | per tree: root page, entries, bytes |
 //! | 256 | 8 | first page of the table of segments, 0 for none |
 //! | 264 | 8 | the bytes by which the sums exceed the stored bytes |
+//! | 488 | 8 | first page of the second copies, 0 for none |
+//! | 496 | 1 | 1 if space has leaked, so that the next open must count it |
 //! | 508 | 4 | crc32c of the bytes before |
 
 use super::header::PAGE_BYTES;
@@ -35,9 +37,11 @@ const OLDEST_VERSION: u32 = 2;
 pub(crate) const SECTOR_BYTES: usize = 512;
 const ROOTS: usize = 64;
 const ROOT_BYTES: usize = 24;
+const COPIES: usize = 488;
+const HAS_LEAKS: usize = 496;
 const CRC: usize = SECTOR_BYTES - 4;
 
-const _: () = assert!(ROOTS + MAX_TREES * ROOT_BYTES + 16 <= CRC);
+const _: () = assert!(ROOTS + MAX_TREES * ROOT_BYTES + 16 <= COPIES);
 
 /// The fields of a meta page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -50,6 +54,8 @@ pub(crate) struct Meta {
     pub(crate) directory: Option<PageNumber>,
     /// Page number at which the table of value-log segments begins.
     pub(crate) segments: Option<PageNumber>,
+    /// Page number at which the copies of the tree that is kept twice begin.
+    pub(crate) copies: Option<PageNumber>,
     /// Whether this meta page has the older file format 2. The first checkpoint upgrades the file.
     pub(crate) is_version_2: bool,
 }
@@ -122,6 +128,8 @@ impl Meta {
         for (field, value) in bytes[16..].as_chunks_mut().0.iter_mut().zip(values) {
             *field = value.to_le_bytes();
         }
+        bytes[COPIES..HAS_LEAKS].copy_from_slice(&PageNumber::encode(self.copies).to_le_bytes());
+        bytes[HAS_LEAKS] = state.has_leaks.into();
         let crc = crc32c::crc32c(&bytes[..CRC]);
         bytes[CRC..SECTOR_BYTES].copy_from_slice(&crc.to_le_bytes());
         bytes
@@ -174,11 +182,13 @@ impl Meta {
                     term: next(),
                     index: next(),
                 },
+                has_leaks: bytes[HAS_LEAKS] != 0,
                 ..StoreState::default()
             },
             end: next(),
             directory: PageNumber::decode(next()),
             segments: None,
+            copies: PageNumber::decode(u64::from_le_bytes(bytes.as_chunks().0[COPIES / 8])),
             is_version_2: u32_at(8) == OLDEST_VERSION,
         };
         for root in &mut meta.state.roots {

@@ -22,4 +22,6 @@ pub(crate) struct StoreState {
     /// By how many bytes the sums of the roots exceed the stored bytes. `None` if no cell has ever
     /// had a [`Count`](super::Count).
     pub(crate) saved_bytes: Option<i64>,
+    /// Whether the values or pages below a discarded page are still allocated.
+    pub(crate) has_leaks: bool,
 }

@@ -1,5 +1,6 @@
 //! Reading one key, and scanning ranges in both directions.
 
+mod keys;
 mod path;
 pub(super) mod sums;
 
@@ -11,6 +12,7 @@ use super::page::{Extent, MAX_DEPTH, PageNumber, Place, Root, TreePage, Value};
 use crate::backend::{Bounds, Direction, Peek, PeekVisitor, Result, Visitor, is_empty};
 use crate::tuning::RUN_LOOK_PAGES;
 
+pub(super) use self::keys::list;
 pub(super) use self::path::{Path, TreeCursor};
 
 /// Finds the value of `key`.

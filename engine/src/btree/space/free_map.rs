@@ -4,7 +4,8 @@
 //! itself. The directory, a chain of pages, lists the bitmap pages. A checkpoint writes a new
 //! directory, and new bitmap pages for the chunks that changed. All of them go to free pages.
 //!
-//! The table of segments is a second chain, and is written anew too.
+//! The table of segments is a second chain, and the copies of the tree that is kept twice are a
+//! third. Both are written anew too.
 //!
 //! The body of a page in a chain: the next page u64 (0 for none), then u64 entries, whose count is in
 //! the header. The body of a bitmap: one bit per page.
@@ -37,6 +38,10 @@ pub(crate) struct FreeMap {
     pub(crate) table: Vec<PageNumber>,
     /// The table of value segments.
     pub(crate) segments: Arc<[Segment]>,
+    /// The pages that store the copies, in order.
+    copy_pages: Vec<PageNumber>,
+    /// The [copies](crate::btree::repair::copies) of the tree that is kept twice.
+    pub(crate) copies: Arc<[u64]>,
 }
 
 impl FreeMap {
@@ -62,12 +67,37 @@ impl FreeMap {
         }
         let (table, words) = read_chain(meta.segments, meta.end / SEGMENT_PAGES, read, wrong)?;
         let segments = words.into_iter().map(Segment::decode).collect();
+        let (copy_pages, copies) = read_chain(meta.copies, most_words(meta), read, wrong)?;
         Ok(Self {
             directory,
             chunks,
             table,
             segments,
+            copy_pages,
+            copies: copies.into(),
         })
+    }
+
+    /// Returns a map without pages, with those parts of a damaged map that are still readable.
+    pub(crate) fn remains(view: StateView<'_>, meta: &Meta) -> Self {
+        let words = |first| {
+            let read = |number| view.any_page(number).cloned();
+            let wrong = |number, what: &str| view.damaged(number, what);
+            let chain = read_chain(first, most_words(meta), read, wrong);
+            chain.map(|(_, words)| words).unwrap_or_default()
+        };
+        Self {
+            segments: words(meta.segments)
+                .into_iter()
+                .map(Segment::decode)
+                .collect(),
+            copies: words(meta.copies).into(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn first_copy_page(&self) -> Option<PageNumber> {
+        self.copy_pages.first().copied()
     }
 
     pub(crate) fn is_used(&self, page: PageNumber) -> bool {
@@ -81,10 +111,11 @@ impl FreeMap {
         self.chains().chain(bitmaps)
     }
 
-    /// Returns the pages of both linked lists: the bitmap directory and the table of value
-    /// segments.
+    /// Returns the pages of all linked lists: the bitmap directory, the table of value segments
+    /// and the copies.
     pub(crate) fn chains(&self) -> impl Iterator<Item = PageNumber> {
-        self.directory.iter().chain(&self.table).copied()
+        let chains = [&self.directory, &self.table, &self.copy_pages];
+        chains.into_iter().flatten().copied()
     }
 
     /// Returns the pages in use by the state or by the free map itself.
@@ -110,9 +141,10 @@ impl FreeMap {
         space: &mut Space,
         mut live: Vec<Arc<ChunkWords>>,
         segments: Arc<[Segment]>,
+        copies: Arc<[u64]>,
     ) -> Result<Self> {
         let mut taken = Vec::new();
-        let plan = self.try_plan(page_file, space, &mut live, segments, &mut taken);
+        let plan = self.try_plan(page_file, space, &mut live, segments, copies, &mut taken);
         if plan.is_err() {
             for page in taken {
                 space.release(Extent::one(page));
@@ -127,6 +159,7 @@ impl FreeMap {
         space: &mut Space,
         used: &mut Vec<Arc<ChunkWords>>,
         segments: Arc<[Segment]>,
+        copies: Arc<[u64]>,
         taken: &mut Vec<PageNumber>,
     ) -> Result<Self> {
         let cut = space.vacuum_cut();
@@ -152,6 +185,8 @@ impl FreeMap {
         }
         let table = segments.chunks(CHAIN_ENTRIES).map(|_| take(used));
         let table = table.collect::<Result<_>>()?;
+        let copy_pages = copies.chunks(CHAIN_ENTRIES).map(|_| take(used));
+        let copy_pages = copy_pages.collect::<Result<_>>()?;
         let mut directory = Vec::new();
         let mut index = 0;
         let mut changed = false;
@@ -188,6 +223,8 @@ impl FreeMap {
             chunks,
             table,
             segments,
+            copy_pages,
+            copies,
         })
     }
 
@@ -222,6 +259,7 @@ impl FreeMap {
         let chains = [
             (&self.directory, bitmaps.chunks(DIRECTORY_ENTRIES)),
             (&self.table, segments.chunks(CHAIN_ENTRIES)),
+            (&self.copy_pages, self.copies.chunks(CHAIN_ENTRIES)),
         ];
         for (chain, parts) in chains {
             for (index, part) in parts.enumerate() {
@@ -242,6 +280,11 @@ impl FreeMap {
         let bitmaps = bitmaps.filter(|page| successors.next() != Some(*page));
         self.chains().chain(bitmaps).collect()
     }
+}
+
+/// Returns the number of entries that a chain would have if it filled the file.
+fn most_words(meta: &Meta) -> u64 {
+    meta.end.saturating_mul(CHAIN_ENTRIES as u64)
 }
 
 /// Returns the pages and the entries of the linked list of pages that begins at page `next`. The

@@ -35,7 +35,7 @@ fn next(
     );
     let segments = (0..number * 100).map(Segment::decode).collect();
     let plan = map
-        .plan(page_file, space, space.live(), segments)
+        .plan(page_file, space, space.live(), segments, Default::default())
         .expect("a plan");
     plan.write(page_file, StateNumber(number), map);
     for page in map.replaced_by(&plan) {

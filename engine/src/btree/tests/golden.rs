@@ -170,6 +170,7 @@ fn a_meta_page_encodes_to_its_golden_bytes() {
         end: 64,
         directory: Some(PageNumber(9)),
         segments: Some(PageNumber(0x0a0b)),
+        copies: None,
         is_version_2: false,
     };
     let bytes = meta.encode();

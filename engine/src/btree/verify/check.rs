@@ -42,6 +42,10 @@ pub(crate) fn check(store: &TreeStore) -> Result<CheckReport> {
         report: CheckReport::default(),
     };
     walk.state(&pin)?;
+    if pin.has_leaks {
+        let what = "says that a damaged page was discarded: reopen the store to free its space";
+        return Err(walk.wrong(last.meta.page(), what));
+    }
     for page in last.free_map.pages() {
         walk.page(page, last.meta.state.number)?;
         walk.mark(Extent::one(page))?;
@@ -132,14 +136,16 @@ impl<'v> Checker<'v> {
         Ok(has_overflow)
     }
 
-    /// Returns a page. Fails if its number, birth (creating state) or checksum is wrong.
+    /// Returns a page. Fails if its number, birth (creating state) or checksum is wrong. The page is
+    /// then repaired, or later reads of it fail.
     fn page(&mut self, number: PageNumber, parent_birth: StateNumber) -> Result<&'v TreePage> {
         let page = self.view.any_page(number)?;
         self.report.pages += 1;
-        self.identity(page, number, parent_birth)?;
+        let mut checked = self.identity(page, number, parent_birth);
         if page.birth() <= self.durable && page.stored_checksum() != page.checksum() {
-            return Err(self.wrong(number, "has a wrong checksum"));
+            checked = checked.and_then(|()| Err(self.wrong(number, "has a wrong checksum")));
         }
+        checked.inspect_err(|_| self.page_file.condemn(number))?;
         Ok(page)
     }
 

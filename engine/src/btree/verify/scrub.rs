@@ -16,7 +16,8 @@
 //! - Each step visits at least one page of the lowest level or one long value, whatever its budget.
 //!   In each tree, the pass stops at the key that was the largest when the pass entered that tree.
 //!   So a pass finishes even while the undo log keeps growing.
-//! - Pages below a damaged branch cannot be visited. The pass continues after them.
+//! - A damaged page is repaired if that is possible. A pass does not visit the pages below a branch
+//!   that it finds damaged, and continues after them.
 
 use std::fmt::Display;
 
@@ -104,7 +105,7 @@ impl Scrubber<'_> {
                 let Some(number) = free_map.pages().nth(index) else {
                     return ScrubPosition::Segment(0);
                 };
-                let kind = if index < free_map.directory.len() + free_map.table.len() {
+                let kind = if index < free_map.chains().count() {
                     Kind::Directory
                 } else {
                     Kind::Bitmap
@@ -301,8 +302,8 @@ impl Scrubber<'_> {
     }
 
     fn damaged(&mut self, number: PageNumber, what: impl Display) {
-        self.page_file.condemn(number);
         let error = self.page_file.damaged(number, what);
+        self.page_file.condemn(number);
         self.step.damage.push(error);
     }
 }

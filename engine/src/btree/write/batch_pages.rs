@@ -12,7 +12,7 @@
 use std::cell::Cell;
 use std::ops::Range;
 
-use crate::backend::{BackendError, Result};
+use crate::backend::{BackendError, Result, TreeId};
 use crate::btree::file::{BatchToken, Claim, PageFile, StateView};
 use crate::btree::page::{
     Bitmap, Extent, Freed, Kind, MAX_INLINE_ENTRY_BYTES, MAX_SEGMENT_VALUE_BYTES, MAX_SHORT_BYTES,
@@ -94,6 +94,11 @@ impl<'b> BatchPages<'b> {
     pub(crate) fn claim(&mut self, claim: Claim) {
         self.claim = claim;
         self.take_tail(claim);
+    }
+
+    /// Sets the tree that further new pages belong to.
+    pub(crate) fn work_on(&mut self, tree: usize) {
+        self.token.tree = Some(TreeId(tree as u8));
     }
 
     /// Allows log entries to use the full-disk reserve if there is no other free space.

@@ -3,6 +3,7 @@
 mod batch_pages;
 pub(super) mod bulk;
 mod delete_range;
+mod discard;
 mod merge;
 mod new_value;
 mod pack;
@@ -13,6 +14,7 @@ mod tree_writer;
 mod vacuum;
 
 pub(super) use self::batch_pages::BatchPages;
+pub(super) use self::discard::Discarded;
 #[cfg(test)]
 pub(super) use self::split::try_insert;
 pub(super) use self::tree_writer::{TreeWriter, check_length};

@@ -106,6 +106,7 @@ impl Step<'_, '_> {
             if self.budget.is_spent() {
                 return Ok(StepEnd::BudgetSpent);
             }
+            self.pages.work_on(self.pass.tree);
             let mut next = None;
             match (self.visit(root, &mut next)?, next) {
                 (Visited::NoRoom, _) => return Ok(StepEnd::NoRoom),

@@ -1,0 +1,55 @@
+//! Writes the [repaired](crate::btree::repair) content over a damaged page.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+
+use super::page_file::PageFile;
+use crate::btree::page::PageNumber;
+use crate::btree::repair::Repairer;
+use crate::threads::{Mutex, MutexGuard, lock};
+
+#[derive(Debug, Default)]
+pub(super) struct Repairs {
+    /// A thread may take this lock while it holds any lock of the store.
+    repairer: Mutex<Repairer>,
+    reshaped: AtomicU64,
+}
+
+impl PageFile {
+    pub(crate) fn repairer(&self) -> MutexGuard<'_, Repairer> {
+        lock(&self.repairs.repairer)
+    }
+
+    /// Returns how many branches got new separators after they had been in use. A batch that was
+    /// open at that time may have put a key into the wrong leaf.
+    pub(crate) fn reshaped_branches(&self) -> u64 {
+        self.repairs.reshaped.load(SeqCst)
+    }
+
+    /// Makes a damaged page readable again, if its content can be known. Returns whether it did.
+    ///
+    /// The write needs no sync, because the next start would repeat the repair.
+    #[cold]
+    pub(super) fn repair(&self, number: PageNumber) -> bool {
+        let mut repairer = self.repairer();
+        // Another thread may have repaired the page meanwhile.
+        if self.is_verified(number) {
+            return true;
+        }
+        let Some(repaired) = repairer.repair(self.file(), number) else {
+            return false;
+        };
+        let offset = number.offset();
+        let is_inside = offset + repaired.bytes.len() as u64 <= PageNumber(self.end()).offset();
+        if !is_inside || self.file().write_at(&repaired.bytes, offset).is_err() {
+            return false;
+        }
+        if lock(&self.condemned).remove(&number) && repaired.has_new_separators {
+            self.repairs.reshaped.fetch_add(1, SeqCst);
+        }
+        self.set_verified(number);
+        let path = self.path().display();
+        tracing::warn!("{path}: repaired page {number} from other pages; check the disk");
+        true
+    }
+}
