@@ -499,6 +499,14 @@ impl Backend for Engine {
         self.inner.suspect_damage();
     }
 
+    fn keep_twice(&self, tree: TreeId) {
+        self.inner.keep_twice(tree);
+    }
+
+    fn list_keys(&self, tree: TreeId, visit: &mut crate::backend::ListVisitor<'_>) -> Result<()> {
+        self.inner.list_keys(tree, visit)
+    }
+
     fn value_stats(&self) -> ValueStats {
         let counters = &self.layer.counters;
         let ledger = self.ledger();

@@ -662,6 +662,10 @@ impl Batch for CompressedBatch<'_> {
         self.store.inner.prefer_speed();
     }
 
+    fn discard_lost(&mut self, tree: TreeId, key: &[u8]) -> Result<()> {
+        self.store.inner.discard_lost(tree, key)
+    }
+
     fn use_reserve(&mut self) {
         self.store.inner.use_reserve();
     }
