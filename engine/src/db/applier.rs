@@ -6,7 +6,7 @@
 //! | a single batch meets | result |
 //! |---|---|
 //! | a full disk | the batch waits. If it or a later batch only deletes or compacts, it may use the reserved space |
-//! | a damaged page | the store skips the batch, makes a checkpoint, and then returns the error to its writer |
+//! | a damaged page | the store repairs or replaces the page if it can. Otherwise it skips the batch, makes a checkpoint, and then returns the error to its writer |
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -69,7 +69,7 @@ impl<S: BatchStore> Batches<S> {
         }
         let applied = lock(&self.store).apply(&batches, Room::Usual, &mut self.outputs);
         match applied {
-            Err(error) if error.is_no_space() || error.damage().is_some() => {
+            Err(error) if error.is_no_space() || error.is_damage() => {
                 self.singles = batches.len();
                 Ok(false)
             }
@@ -90,9 +90,9 @@ impl<S: BatchStore> Batches<S> {
         } else {
             Room::Usual
         };
-        let applied = lock(&self.store).apply(&[first], room, &mut self.outputs);
+        let applied = lock(&self.store).apply_and_mend(first, room, &mut self.outputs);
         match applied {
-            Err(damage) if damage.damage().is_some() => {
+            Err(damage) if damage.is_damage() => {
                 let passed = self.pass(first);
                 passed.map_err(|error| DbError::Stopped(format!("{damage}; then: {error}")))?;
                 Ok(Some(damage))
@@ -203,7 +203,7 @@ impl<S: BatchStore> Machine for Batches<S> {
             return Ok(false);
         };
         let step = store.maintain(now, is_idle).or_else(|error| {
-            if error.damage().is_none() {
+            if !error.is_damage() {
                 return Err(error);
             }
             self.gate.end_maintenance(&error);

@@ -13,20 +13,44 @@ use super::error::{DbError, Result};
 use super::identity;
 use super::options::Options;
 use super::recovery::{needs_new_format, with_compression};
-use super::table::Span;
+use super::table::{NAMED, Span, UNNAMED};
 use crate::backend::{Applied, Backend, MAX_TREES, PackedEntries, Snapshot, TreeId};
 use crate::compression::compressed::{self, Method};
 use crate::disk::psync::PsyncDisk;
 use crate::engines::{self, memory};
+use crate::mvcc::check_not_lost;
 use crate::tuning::{LOAD_BATCH_BYTES, LOAD_CHECKPOINT_BYTES};
 use crate::wal::{Identity, Wal, WalConfig};
 
 /// Copies `state` into the new directory `to`, as [`super::Db::backup`].
-pub(super) fn write(
+pub(super) fn of_state(
     state: &dyn Snapshot,
     to: &Path,
     options: &Options,
     identity: Identity,
+) -> Result<()> {
+    let is_kv = identity == identity::KV;
+    let trees = (0..MAX_TREES as u8).map(TreeId);
+    write(to, options, identity, |copy| {
+        for tree in trees.filter(|tree| !is_kv || matches!(*tree, UNNAMED | NAMED)) {
+            let mut loader = Loader::new(&**copy, tree);
+            for entry in Span::of_values(tree).entries(state) {
+                let (key, value) = entry?;
+                check_not_lost(tree, &key, &value)?;
+                loader.push(&key, &value)?;
+            }
+            loader.flush()?;
+        }
+        Ok(())
+    })
+}
+
+/// Creates a store in the new directory `to`, which gets its entries from `load`.
+pub(super) fn write(
+    to: &Path,
+    options: &Options,
+    identity: Identity,
+    load: impl FnOnce(&Arc<dyn Backend>) -> Result<()>,
 ) -> Result<()> {
     // Resolves the path once, because another thread may change the working directory during the
     // backup.
@@ -41,7 +65,7 @@ pub(super) fn write(
     let partial = to.with_added_extension("partial");
     let made = fs::DirBuilder::new().mode(0o700).create(&partial);
     made.map_err(|source| DbError::io("create", &partial, source))?;
-    let finished = fill(state, &partial, options, identity).and_then(|()| {
+    let finished = fill(&partial, options, identity, load).and_then(|()| {
         let renamed = File::open(&partial).and_then(|dir| {
             dir.sync_all()?;
             fs::rename(&partial, to)?;
@@ -53,7 +77,12 @@ pub(super) fn write(
 }
 
 /// Creates the store and the log in `dir`.
-fn fill(state: &dyn Snapshot, dir: &Path, options: &Options, identity: Identity) -> Result<()> {
+fn fill(
+    dir: &Path,
+    options: &Options,
+    identity: Identity,
+    load: impl FnOnce(&Arc<dyn Backend>) -> Result<()>,
+) -> Result<()> {
     let disk = Arc::new(PsyncDisk::new());
     let name = engines::registry::named(&options.engine)?;
     let copy = engines::open_uncompressed(name, &*disk, &store_path(dir, name), &options.backend)?;
@@ -62,9 +91,7 @@ fn fill(state: &dyn Snapshot, dir: &Path, options: &Options, identity: Identity)
         tag = Some(compressed::create_tag(&*copy)?);
     }
     let copy = with_compression(copy, options, identity, tag)?;
-    for tree in 0..MAX_TREES as u8 {
-        copy_tree(state, TreeId(tree), &*copy)?;
-    }
+    load(&copy)?;
     copy.checkpoint()?;
     let wal_dir = dir.join("wal");
     let config = WalConfig::default();
@@ -75,24 +102,46 @@ fn fill(state: &dyn Snapshot, dir: &Path, options: &Options, identity: Identity)
     Ok(())
 }
 
-fn copy_tree(state: &dyn Snapshot, tree: TreeId, copy: &dyn Backend) -> Result<()> {
-    let mut entries = Span::of_values(tree).entries(state).peekable();
-    let mut new_bytes = 0;
-    while entries.peek().is_some() {
-        let mut part = PackedEntries::default();
-        while part.bytes() < LOAD_BATCH_BYTES
-            && let Some((key, value)) = entries.next().transpose()?
-        {
-            part.push(&key, &value);
-        }
-        let mut batch = copy.begin()?;
-        batch.append(tree, &Vec::from_iter(part.iter()))?;
-        batch.publish(Applied::default())?;
-        new_bytes += part.bytes();
-        if new_bytes >= LOAD_CHECKPOINT_BYTES {
-            copy.checkpoint()?;
-            new_bytes = 0;
+/// Appends sorted entries to one tree of a new store, in batches.
+pub(super) struct Loader<'l> {
+    copy: &'l dyn Backend,
+    tree: TreeId,
+    part: PackedEntries,
+    /// Bytes that were appended since the last checkpoint.
+    new_bytes: usize,
+}
+
+impl<'l> Loader<'l> {
+    pub(super) fn new(copy: &'l dyn Backend, tree: TreeId) -> Self {
+        Self {
+            copy,
+            tree,
+            part: PackedEntries::default(),
+            new_bytes: 0,
         }
     }
-    Ok(())
+
+    pub(super) fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+        self.part.push(key, value);
+        if self.part.bytes() >= LOAD_BATCH_BYTES {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn flush(&mut self) -> Result<()> {
+        if self.part.count() == 0 {
+            return Ok(());
+        }
+        let mut batch = self.copy.begin()?;
+        batch.append(self.tree, &Vec::from_iter(self.part.iter()))?;
+        batch.publish(Applied::default())?;
+        self.new_bytes += self.part.bytes();
+        self.part.clear();
+        if self.new_bytes >= LOAD_CHECKPOINT_BYTES {
+            self.copy.checkpoint()?;
+            self.new_bytes = 0;
+        }
+        Ok(())
+    }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::error::{DbError, Result};
-use crate::backend::{Applied, Backend, TreeId};
+use crate::backend::{Applied, Backend};
 use crate::btree;
 use crate::wal::Lsn;
 
@@ -64,9 +64,35 @@ pub(super) trait BatchStore: Send + 'static {
         outputs: &mut Vec<Self::Output>,
     ) -> Result<()>;
 
-    /// Maps the tree that a logged command addresses to the engine's tree that holds the newest
-    /// values of its keys.
-    fn tree_of_keys(tree: TreeId) -> TreeId;
+    /// Replaces the damaged pages that the store can do without.
+    fn mend(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Applies one batch. If it meets damage, tries again for as long as that finds further damaged
+    /// pages, because each may have been repaired or replaced.
+    fn apply_and_mend(
+        &mut self,
+        batch: Logged<'_>,
+        room: Room,
+        outputs: &mut Vec<Self::Output>,
+    ) -> Result<()> {
+        let mut known_places = None;
+        loop {
+            let applied = self.apply(&[batch], room, outputs);
+            let places = Some(self.backend().damage().places);
+            if !applied.as_ref().is_err_and(DbError::is_damage) || known_places == places {
+                return applied;
+            }
+            known_places = places;
+            outputs.clear();
+            self.mend()?;
+        }
+    }
+
+    /// Replays a batch that needs lost entries. It may have been acknowledged, so each of its keys
+    /// gets its new value or becomes unreadable.
+    fn replay_around_damage(&mut self, batch: Logged<'_>) -> Result<()>;
 
     /// Runs one step of maintenance. Returns whether there is more to do. `is_idle` means that no
     /// batch arrived for a while.

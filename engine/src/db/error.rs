@@ -9,7 +9,7 @@ use varve_types::{ApiError, MAX_KEY_BYTES};
 use super::table::MAX_NAME_BYTES;
 use crate::backend::BackendError;
 use crate::disk::DiskError;
-use crate::mvcc::MvccError;
+use crate::mvcc::{Loss, MvccError};
 use crate::wal::{Lsn, WalError};
 
 /// The result of an operation on an embedded database.
@@ -128,6 +128,16 @@ pub enum DbError {
         "a `retain` of this transaction failed or panicked, so the transaction was undone; repeat it"
     )]
     Poisoned,
+    /// A rescue has copied all readable keys, but not these.
+    #[error("the copy has all readable keys, but lacks {}", listed(lost))]
+    Incomplete {
+        /// The keys and ranges of keys that could not be read.
+        lost: Vec<Loss>,
+    },
+}
+
+fn listed(lost: &[Loss]) -> String {
+    Vec::from_iter(lost.iter().map(Loss::to_string)).join(", ")
 }
 
 /// Returns the message for `error`, worded for an embedded store instead of a server.
@@ -179,13 +189,13 @@ impl DbError {
         }
     }
 
-    /// Returns the engine's error if a page is damaged.
-    pub(super) fn damage(&self) -> Option<&BackendError> {
+    /// Returns whether a page or an entry is damaged. [`Db::rescue`](super::Db::rescue) and
+    /// [`Kv::rescue`](super::Kv::rescue) save the other keys.
+    pub fn is_damage(&self) -> bool {
         match self {
-            Self::Backend(error) | Self::Mvcc(MvccError::Backend(error)) => {
-                matches!(error, BackendError::Damaged { .. }).then_some(error)
-            }
-            _ => None,
+            Self::Backend(error) => error.is_damage(),
+            Self::Mvcc(error) => error.is_damage(),
+            _ => false,
         }
     }
 

@@ -21,10 +21,11 @@ use super::open_store::{self, OpenStore};
 use super::options::Options;
 use super::pending::Pending;
 use super::table::{self, OwnedEntry, Prefix};
+use super::table::{NAMED, UNNAMED};
 use super::transaction::Transaction;
 use crate::backend::{
-    Backend, CheckReport, Direction, Lookahead, Snapshot, Stats, Sums, TreeId, Upkeep, ValueStats,
-    Visitor,
+    Backend, CheckReport, Direction, Lookahead, Snapshot, Stats, Sums, Upkeep, ValueStats, Visitor,
+    keys_around, lost_spans,
 };
 use crate::btree;
 use crate::disk::Disk;
@@ -292,7 +293,11 @@ impl Kv {
         self.store.gate().await_earlier_batches();
         let state = self.snapshot()?.state;
         self.check()?; // The copy's new checksums would hide any damage.
-        backup::write(&*state, to.as_ref(), &self.options, identity::KV)
+        backup::of_state(&*state, to.as_ref(), &self.options, identity::KV)
+    }
+
+    pub(super) fn backend(&self) -> &Arc<dyn Backend> {
+        self.store.gate().backend()
     }
 
     /// Makes a checkpoint, as [`super::Db::checkpoint`].
@@ -492,10 +497,6 @@ impl BatchStore for Map {
     type Output = ();
     const LOGGED: btree::LogCoverage = btree::LogCoverage::Partial;
 
-    fn tree_of_keys(tree: TreeId) -> TreeId {
-        tree
-    }
-
     fn backend(&self) -> &Arc<dyn Backend> {
         &self.backend
     }
@@ -527,6 +528,33 @@ impl BatchStore for Map {
         }
         changes.publish(applied(last))?;
         Ok(())
+    }
+
+    fn replay_around_damage(&mut self, batch: Logged<'_>) -> Result<()> {
+        let unnamed = lost_spans(&*self.backend, UNNAMED)?;
+        let named = lost_spans(&*self.backend, NAMED)?;
+        let mut changes = self.backend.begin()?;
+        changes.use_reserve();
+        decode(&batch, |tree, command| {
+            let lost = if tree == NAMED { &named } else { &unnamed };
+            let is_lost = |key: &[u8]| lost.iter().any(|span| span.contains(key));
+            match command {
+                Command::Put(put) if is_lost(put.key) => {}
+                Command::Put(put) => changes.put(tree, put.key, put.value)?,
+                Command::DeleteRange(delete) => {
+                    let keys = match delete.range() {
+                        KeyRange::One(key) => vec![key.to_vec()],
+                        range => keys_around(&*self.backend, &*changes, tree, range.bounds())?,
+                    };
+                    for key in keys.iter().filter(|key| !is_lost(key)) {
+                        changes.delete(tree, key)?;
+                    }
+                }
+                _ => return Err(batch.invalid("a command that needs revisions")),
+            }
+            Ok(())
+        })?;
+        Ok(changes.publish(applied(batch.lsn))?)
     }
 
     /// Runs one step of a vacuum.

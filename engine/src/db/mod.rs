@@ -117,12 +117,13 @@ mod open_store;
 mod options;
 mod pending;
 mod recovery;
+mod rescue;
 mod revisioned;
 mod second_pass;
 mod table;
+mod tag;
 mod transaction;
 mod turn;
-mod unapplied;
 mod unsynced;
 mod upkeep;
 
@@ -141,6 +142,6 @@ pub use transaction::{Table, Transaction};
 #[doc(inline)]
 pub use crate::btree::Options as BtreeOptions;
 #[doc(inline)]
-pub use crate::mvcc::{CommandResponse, Limits, MvccError, MvccReport, View};
+pub use crate::mvcc::{CommandResponse, Limits, Loss, MvccError, MvccReport, View};
 #[doc(inline)]
 pub use crate::wal::{Histogram, WalConfig, WalError, WalStats};

@@ -26,7 +26,7 @@ use super::error::{DbError, Result};
 use super::identity;
 use super::options::Options;
 use super::second_pass::SecondPass;
-use super::unapplied::WithoutUnapplied;
+use super::tag;
 use crate::backend::Backend;
 use crate::compression::compressed::{self, Method, Tag};
 use crate::disk::Disk;
@@ -65,15 +65,12 @@ pub(super) fn open<S: BatchStore>(
     if identity == identity::KV {
         tag = kv_tag(&*backend, directory, options)?;
     }
-    let is_new_format = needs_new_format(&*backend, options, tag)?;
-    let mut backend = with_compression(backend, options, identity, tag)?;
-    let unapplied = Arc::default();
-    if disk.is_frozen() {
-        backend = Arc::new(WithoutUnapplied {
-            stored: backend,
-            unapplied: Arc::clone(&unapplied),
-        });
-    }
+    let is_new_format = match identity {
+        identity::KV => tag.is_some(),
+        _ => needs_new_format(&*backend, options, tag)?,
+    };
+    let uncompressed = Arc::clone(&backend);
+    let backend = with_compression(backend, options, identity, tag)?;
     let mut replay = Replay::new(make(backend)?, applied);
     let open_log = |visit: &mut RecordVisitor<'_>| -> Result<_> {
         if disk.is_frozen() {
@@ -101,18 +98,18 @@ pub(super) fn open<S: BatchStore>(
     }
     let (mut store, mut replayed, error) = replay.finish();
     match error {
-        Some(error) if error.is_no_space() || error.damage().is_some() => {
+        Some(error) if error.is_no_space() || error.is_damage() => {
             drop(wal); // Unlocks the segments, so that the second pass can reopen the log.
-            let mut second = SecondPass::new(&mut store, disk.is_frozen())?;
+            let mut second = SecondPass::new(&mut store)?;
             (wal, _) = open_log(&mut |lsn, kind, bytes| second.visit(lsn, kind, bytes))?;
             second.result?;
             replayed += second.replayed;
-            if let Some(keys) = second.unapplied {
-                unapplied.get_or_init(|| keys.finish());
-            }
         }
         Some(error) => return Err(error),
         None => {}
+    }
+    if let Some(tag) = tag.filter(|_| !disk.is_frozen()) {
+        tag::keep_copy(&*uncompressed, tag)?;
     }
     tracing::info!(
         "log: {:?}, {} batches replayed after lsn {applied}, {} bytes cut",
@@ -126,7 +123,17 @@ pub(super) fn open<S: BatchStore>(
 /// Returns the tag that marks compressed values in a `Kv`, if it has one. Creates the tag at the
 /// first open that asks for compression and can write.
 fn kv_tag(backend: &dyn Backend, directory: &Directory, options: &Options) -> Result<Option<Tag>> {
-    let tag = compressed::read_tag(backend)?;
+    let tag = match compressed::read_tag(backend) {
+        Err(error) if error.is_damage() => {
+            let copy = tag::read_copy(backend);
+            // The log of a `Kv` gets a newer format before the store gets a tag, and only then.
+            if copy.is_none() && inspect::has_newest_format(&*directory.disk, &directory.wal)? {
+                return Err(error.into());
+            }
+            return Ok(copy);
+        }
+        tag => tag?,
+    };
     let is_wanted = options.method()? != Method::Plain;
     if tag.is_some() || !is_wanted || directory.disk.is_frozen() {
         return Ok(tag);

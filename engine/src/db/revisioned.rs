@@ -22,12 +22,12 @@ use super::options::Options;
 use super::pending::Pending;
 use super::table::NAMED;
 use crate::backend::{
-    Backend, Damage, Direction, Lookahead, ScrubStats, Stats, TreeId, Upkeep, ValueStats,
+    Backend, Damage, Direction, Lookahead, ScrubStats, Stats, Upkeep, ValueStats,
 };
 use crate::btree;
 use crate::disk::Disk;
 use crate::mvcc::{
-    BatchOptions, CommandResponse, LATEST, MvccReport, Reader, Reply, Store, View, has_long_key,
+    BatchOptions, CommandResponse, Failures, MvccReport, Reader, Reply, Store, View, has_long_key,
     validate, validate_range, validate_read_txn,
 };
 use crate::wal::WalStats;
@@ -354,13 +354,17 @@ impl Db {
     /// # Errors
     /// [`DbError::Io`] if `to` or the `.partial` directory exists or cannot be created, and for the
     /// engine `memory`. [`DbError::Backend`] or [`DbError::Wal`] if a disk fails or is full, or if
-    /// the store is damaged. The incomplete copy is removed.
+    /// the store is damaged; use [`Db::rescue`] then. The incomplete copy is removed.
     pub fn backup(&self, to: impl AsRef<Path>) -> Result<()> {
         self.store.gate().await_earlier_batches();
         let backend = self.store.gate().backend();
         let state = backend.snapshot()?;
         backend.check()?; // The copy's new checksums would hide any damage.
-        backup::write(&*state, to.as_ref(), &self.options, identity::DB)
+        backup::of_state(&*state, to.as_ref(), &self.options, identity::DB)
+    }
+
+    pub(super) fn backend(&self) -> &Arc<dyn Backend> {
+        self.store.gate().backend()
     }
 
     /// Returns all free space to the file system, and waits until that is done. Reads and
@@ -460,13 +464,28 @@ struct Revisioned {
     upkeep: Upkeep,
 }
 
+impl Revisioned {
+    fn replay_with_detours(&mut self, batch: Logged<'_>, failures: &mut Failures) -> Result<()> {
+        let mut txn = self.store.begin(BatchOptions::default())?;
+        txn.follow_embedded_rules();
+        txn.use_reserve();
+        let mut position = 0;
+        decode(&batch, |_, command| {
+            position += 1;
+            match failures.enter(position) {
+                Some(detour) => txn.apply_detour(&command, detour, true)?,
+                None => txn.apply_silent(&command)?,
+            };
+            Ok(())
+        })?;
+        failures.leave();
+        Ok(txn.publish(applied(batch.lsn)).map(drop)?)
+    }
+}
+
 impl BatchStore for Revisioned {
     type Output = Written;
     const LOGGED: btree::LogCoverage = btree::LogCoverage::Complete;
-
-    fn tree_of_keys(_: TreeId) -> TreeId {
-        LATEST
-    }
 
     fn backend(&self) -> &Arc<dyn Backend> {
         self.store.backend()
@@ -510,7 +529,21 @@ impl BatchStore for Revisioned {
         Ok(())
     }
 
+    fn mend(&mut self) -> Result<()> {
+        Ok(self.store.mend().map(drop)?)
+    }
+
+    fn replay_around_damage(&mut self, batch: Logged<'_>) -> Result<()> {
+        let mut failures = Failures::default();
+        loop {
+            match self.replay_with_detours(batch, &mut failures) {
+                Err(error) if error.is_damage() && (self.store.mend()? || failures.count()) => {}
+                replayed => return replayed,
+            }
+        }
+    }
+
     fn maintain(&mut self, now: Instant, is_idle: bool) -> Result<bool> {
-        Ok(self.store.tidy(&mut self.upkeep, now, is_idle)?)
+        Ok(self.store.tidy_and_mend(&mut self.upkeep, now, is_idle)?)
     }
 }

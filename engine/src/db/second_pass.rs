@@ -4,15 +4,14 @@
 //! | a batch meets | result |
 //! |---|---|
 //! | a full disk | maintenance and checkpoints free space, as in a running store. The open fails if they free nothing |
-//! | damage | the open fails. A read-only store opens, but reads of the keys in the remaining batches fail |
+//! | damage | the rest of the batch is applied. Its keys in damaged pages stay unreadable |
 //!
 //! Invariant: the second pass begins after the first has made the log's last group commit durable.
 //! So no checkpoint is ahead of the log.
 
-use super::batch::{self, decode};
+use super::batch;
 use super::batch_store::{BatchStore, Logged, Room};
 use super::error::{DbError, Result};
-use super::unapplied::UnappliedKeys;
 use crate::threads;
 use crate::wal::Lsn;
 
@@ -26,24 +25,18 @@ const BYTES_PER_ATTEMPT: u64 = 1 << 20;
 
 pub(super) struct SecondPass<'s, S> {
     store: &'s mut S,
-    is_read_only: bool,
     /// The LSN of the last batch that crash recovery replayed before it met a full disk or corruption.
     applied: Lsn,
     pub(super) replayed: u64,
-    /// The keys written by the log records that could not be replayed. Set once corruption has stopped the
-    /// recovery of a read-only store.
-    pub(super) unapplied: Option<UnappliedKeys>,
     pub(super) result: Result<()>,
 }
 
 impl<'s, S: BatchStore> SecondPass<'s, S> {
-    pub(super) fn new(store: &'s mut S, is_read_only: bool) -> Result<Self> {
+    pub(super) fn new(store: &'s mut S) -> Result<Self> {
         Ok(Self {
             applied: store.backend().snapshot()?.applied().index,
             store,
-            is_read_only,
             replayed: 0,
-            unapplied: None,
             result: Ok(()),
         })
     }
@@ -57,25 +50,17 @@ impl<'s, S: BatchStore> SecondPass<'s, S> {
     }
 
     fn take(&mut self, batch: Logged<'_>) -> Result<()> {
-        let unapplied = match &mut self.unapplied {
-            Some(unapplied) => unapplied,
-            None => {
-                let Err(error) = apply_with_maintenance(self.store, batch) else {
-                    self.replayed += 1;
-                    return Ok(());
-                };
-                let keys = error.damage().and_then(UnappliedKeys::after);
-                let Some(keys) = keys.filter(|_| self.is_read_only) else {
-                    tracing::error!("cannot apply the log, but `open_read_only` works: {error}");
-                    return Err(error);
-                };
-                self.unapplied.insert(keys)
+        self.replayed += 1;
+        match apply_with_maintenance(self.store, batch) {
+            Err(error) if error.is_damage() => {
+                let lsn = batch.lsn;
+                tracing::error!(
+                    "the replay of the batch at lsn {lsn} leaves out lost keys: {error}"
+                );
+                self.store.replay_around_damage(batch)
             }
-        };
-        decode(&batch, |tree, command| {
-            unapplied.add(S::tree_of_keys(tree), &command);
-            Ok(())
-        })
+            applied => applied,
+        }
     }
 }
 
@@ -93,7 +78,7 @@ fn apply_with_maintenance<S: BatchStore>(store: &mut S, batch: Logged<'_>) -> Re
         attempts += 1;
         let is_last = attempts > MIN_ATTEMPTS + stats.file_bytes / BYTES_PER_ATTEMPT;
         let room = if is_last { Room::Reserve } else { Room::Usual };
-        match store.apply(&[batch], room, &mut Vec::new()) {
+        match store.apply_and_mend(batch, room, &mut Vec::new()) {
             Err(error) if error.is_no_space() && !is_last => {}
             applied => return applied,
         }

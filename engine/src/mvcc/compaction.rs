@@ -25,9 +25,10 @@ use std::ops::{Bound, ControlFlow};
 use varve_types::ApiError;
 
 use super::budget::StepBudget;
+use super::damage::LOST;
 use super::deletion::Remains;
 use super::entries::{
-    decode, decode_change, has_all_metadata, newest_change, peek_scan, revision_of, whole_unless,
+    decode, decode_change, has_all_metadata, peek_scan, revision_of, whole_unless,
 };
 use super::error::{MvccError, Result};
 use super::keys::{LogKey, Revision};
@@ -47,11 +48,33 @@ pub(super) fn compact(read: &dyn Read, state: &mut MvccState, revision: i64) -> 
         return Err(ApiError::FutureRevision.into());
     }
     // If UNDO_LOG has no change up to `revision`, the compaction frees no further history.
-    if let Some(history) = newest_change(read, revision, LogEntry::history_of)? {
+    if let Some(history) = history_up_to(read, revision)? {
         state.usage.compacted = history;
     }
     state.compacted = revision;
     Ok(())
+}
+
+/// Returns the bytes of all history up to the last change until `revision` that is not lost.
+pub(super) fn history_up_to(read: &dyn Read, revision: i64) -> Result<Option<u64>> {
+    let last = Revision::last_of(revision).log_key();
+    let bounds = (Bound::Unbounded, Bound::Included(&last[..]));
+    let mut history = None;
+    peek_scan(
+        read,
+        UNDO_LOG,
+        bounds,
+        Direction::Backward,
+        &mut |key, found| {
+            if found.length == LOST.len() {
+                return Ok(ControlFlow::Continue(()));
+            }
+            let damaged = || MvccError::damaged(UNDO_LOG, key, "not a change");
+            history = Some(LogEntry::history_of(&found.bytes).ok_or_else(damaged)?);
+            Ok(ControlFlow::Break(()))
+        },
+    )?;
+    Ok(history)
 }
 
 /// Removes some compacted history, but keeps revision `needed` and later ones. Counts the changes
@@ -150,7 +173,8 @@ fn drop_below(
             let revision = revision_of(key)?;
             budget.spend(key.len() + found.length);
             last = Some(revision.log_key());
-            if !found.is_whole() && LogEntry::is_put(&found.bytes) {
+            let is_long_put = !found.is_whole() && LogEntry::is_put(&found.bytes);
+            if is_long_put || found.length == LOST.len() {
                 return Ok(ControlFlow::Continue(()));
             }
             let covers_key = |bytes: &[u8]| LogEntry::decode(bytes).is_some();
@@ -200,6 +224,9 @@ fn drop_replaced(
             if budget.is_spent() {
                 next = revision;
                 return Ok(ControlFlow::Break(()));
+            }
+            if found.length == LOST.len() {
+                return Ok(ControlFlow::Continue(()));
             }
             let found = whole_unless(read, UNDO_LOG, key, found, has_all_metadata)?;
             let bytes = &*found.bytes;

@@ -91,6 +91,14 @@ impl MvccError {
         }
     }
 
+    /// Returns whether a page or an entry of the store is damaged.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Backend(error) => error.is_damage(),
+            error => matches!(error, Self::Damaged { .. }),
+        }
+    }
+
     /// Returns the error to answer the client with, if the request is invalid.
     pub fn api(&self) -> Option<ApiError> {
         match self {

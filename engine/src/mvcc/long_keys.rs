@@ -16,6 +16,9 @@
 //!
 //! A store without long keys is read directly. The trie stores no subtree counts, so a count visits
 //! each long key.
+//!
+//! The trie shares its pages with other entries of tree 7. If the page that would hold its end is
+//! damaged, reads of long keys fail. So do scans, unless the store knows that the trie is *vacant*.
 
 use std::borrow::Cow;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -24,6 +27,7 @@ use std::sync::Arc;
 
 use varve_types::MAX_STORED_KEY_BYTES;
 
+use super::{DEAD, LATEST, LEASED};
 use crate::backend::{
     Applied, Backend, BackendError, Batch, Bounds, Direction, Encoding, Entry, Keep, MAX_TREES,
     Original, Peek, PeekVisitor, Read, Result, Snapshot, Sums, TreeId, Visitor, break_if,
@@ -38,11 +42,16 @@ const TAG: u8 = 2;
 const NODE_BYTES: usize = 9;
 const CHUNK_BYTES: usize = MAX_STORED_KEY_BYTES - NODE_BYTES - 1;
 
+/// The highest node id of a trie whose end is damaged. No real node has it.
+const UNKNOWN_NODE: u64 = u64::MAX;
+
 /// A snapshot or batch that adds support for keys longer than the engine's limit.
 struct LongKeys<S> {
     stored: S,
     /// The highest node id in the trie that stores over-long keys. `None` if there are no such keys.
     last_node: Option<u64>,
+    /// Whether the trie is known to have no live key, although it cannot be read.
+    is_vacant: bool,
 }
 
 /// Returns the newest state of `backend`, with its long keys.
@@ -52,21 +61,53 @@ pub(super) fn snapshot(backend: &dyn Backend) -> Result<Arc<dyn Snapshot>> {
 
 /// Wraps a stored snapshot, so that reads also find its long keys.
 pub(super) fn joined(stored: Arc<dyn Snapshot>) -> Result<Arc<dyn Snapshot>> {
+    joined_unless(false, stored)
+}
+
+/// Like [`joined`]. Scans leave out a damaged trie if it `is_vacant`.
+pub(super) fn joined_unless(
+    is_vacant: bool,
+    stored: Arc<dyn Snapshot>,
+) -> Result<Arc<dyn Snapshot>> {
     let view = LongKeys::new(stored)?;
     Ok(match view.last_node {
         None => view.stored,
-        Some(_) => Arc::new(view),
+        Some(_) => Arc::new(LongKeys { is_vacant, ..view }),
     })
 }
 
 /// Starts a batch that accepts long keys.
 pub(super) fn begin(backend: &dyn Backend) -> Result<Box<dyn Batch + '_>> {
-    Ok(Box::new(LongKeys::new(backend.begin()?)?))
+    begin_unless(false, backend)
+}
+
+/// Like [`begin`]. Scans leave out a damaged trie if it `is_vacant`.
+pub(super) fn begin_unless(is_vacant: bool, backend: &dyn Backend) -> Result<Box<dyn Batch + '_>> {
+    let batch = LongKeys::new(backend.begin()?)?;
+    Ok(Box::new(LongKeys { is_vacant, ..batch }))
+}
+
+/// Returns whether the end of the trie is damaged.
+pub(super) fn is_damaged(read: &dyn Read) -> Result<bool> {
+    Ok(LongKeys::new(read)?.last_node == Some(UNKNOWN_NODE))
+}
+
+/// Appends the long keys of `tree` to `keys`, up to the first that cannot be read.
+pub(super) fn list(read: &dyn Read, tree: TreeId, keys: &mut Vec<Vec<u8>>) -> Result<()> {
+    let trie = LongKeys::new(read)?;
+    let all = (Unbounded, Unbounded);
+    let mut last = None;
+    while let Some(key) = trie.next_key(tree, all, Direction::Forward, last.as_deref())? {
+        keys.push(key.clone());
+        last = Some(key);
+    }
+    Ok(())
 }
 
 /// Returns whether `read` has any long key.
 pub(super) fn has_any(read: &dyn Read) -> Result<bool> {
-    Ok(LongKeys::new(read)?.last_node.is_some())
+    let last_node = LongKeys::new(read)?.last_node;
+    Ok(last_node.is_some_and(|node| node != UNKNOWN_NODE))
 }
 
 /// Decrements `left` for each long key of `tree` within `bounds`. Returns false if `left` runs out.
@@ -83,7 +124,11 @@ pub(super) fn charge(
         }
         None => ControlFlow::Break(()),
     };
-    let flow = LongKeys::new(read)?.each_length(tree.index()? as u64, bounds, take)?;
+    let trie = LongKeys::new(read)?;
+    if trie.last_node == Some(UNKNOWN_NODE) {
+        return Ok(true); // the count itself fails if it needs the trie
+    }
+    let flow = trie.each_length(tree.index()? as u64, bounds, take)?;
     Ok(flow.is_continue())
 }
 
@@ -131,10 +176,23 @@ fn node_of(bytes: Option<&[u8]>, least: u64) -> Result<u64> {
 impl<S: Deref<Target: Read>> LongKeys<S> {
     fn new(stored: S) -> Result<Self> {
         let all = (Included(&[TAG][..]), Excluded(&[TAG + 1][..]));
-        let last = first_key(&*stored, TRIE, all, Direction::Backward)?;
-        let last_node = last.map(|entry| node_of(entry.get(1..NODE_BYTES), 0));
-        let last_node = last_node.transpose()?;
-        Ok(Self { stored, last_node })
+        let last_node = match first_key(&*stored, TRIE, all, Direction::Backward) {
+            Err(error) if error.is_damage() => Some(UNKNOWN_NODE),
+            last => (last?.map(|entry| node_of(entry.get(1..NODE_BYTES), 0))).transpose()?,
+        };
+        Ok(Self {
+            stored,
+            last_node,
+            is_vacant: false,
+        })
+    }
+
+    /// Returns whether a scan of `tree` must look into the trie.
+    fn scans_trie(&self, tree: TreeId) -> bool {
+        match self.last_node {
+            Some(UNKNOWN_NODE) => !self.is_vacant && matches!(tree, LATEST | DEAD | LEASED),
+            last_node => last_node.is_some(),
+        }
     }
 
     /// Returns the trie node below `node` for `rest`, which is longer than a chunk.
@@ -196,7 +254,7 @@ impl<S: Deref<Target: Read>> LongKeys<S> {
         direction: Direction,
         after: Option<&[u8]>,
     ) -> Result<Option<Vec<u8>>> {
-        if self.last_node.is_none() {
+        if !self.scans_trie(tree) {
             return Ok(None);
         }
         let start = after.map_or(directed(bounds.0, bounds.1, direction).0, Excluded);
@@ -307,7 +365,7 @@ impl<S: Deref<Target: Read>> Read for LongKeys<S> {
         direction: Direction,
         visit: &mut Visitor<'_>,
     ) -> Result<()> {
-        if self.last_node.is_none() {
+        if !self.scans_trie(tree) {
             return self.stored.scan(tree, bounds, direction, visit);
         }
         let whole = &mut |key: &[u8], value: Peek<'_>| visit(key, &value.bytes);
@@ -331,7 +389,7 @@ impl<S: Deref<Target: Read>> Read for LongKeys<S> {
 
     fn sums(&self, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> {
         let mut sums = self.stored.sums(tree, bounds)?;
-        if self.last_node.is_some() {
+        if self.scans_trie(tree) {
             let count = &mut |bytes| {
                 sums.entries += 1;
                 sums.bytes += bytes as u64;
@@ -377,7 +435,9 @@ impl Batch for LongKeys<Box<dyn Batch + '_>> {
         }
         let (mut node, mut rest) = self.descend(tree, key)?;
         while rest.len() > CHUNK_BYTES {
-            let child = self.last_node.map_or(0, |last| last + 1);
+            let child = self.last_node.map_or(Some(0), |last| last.checked_add(1));
+            let lost = || BackendError::corrupt("long keys", "their last page cannot be read");
+            let child = child.ok_or_else(lost)?;
             let child = *self.last_node.insert(child.max(MAX_TREES as u64));
             let link = entry_of(node, rest);
             self.stored.put(TRIE, &link, &child.to_be_bytes())?;
@@ -488,6 +548,7 @@ impl Batch for LongKeys<Box<dyn Batch + '_>> {
         fn keeps_without_copy(&self, length: usize) -> bool;
         fn reserve(&mut self, bytes: usize) -> Result<()>;
         fn use_reserve(&mut self);
+        fn discard_lost(&mut self, tree: TreeId, key: &[u8]) -> Result<()>;
         fn prefer_speed(&mut self);
         fn prefetch(&self, tree: TreeId, keys: &[&[u8]]);
         fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool);

@@ -37,6 +37,7 @@ mod budget;
 mod check;
 mod checksum;
 mod compaction;
+mod damage;
 mod deletion;
 mod entries;
 mod entry_rules;
@@ -73,6 +74,8 @@ use crate::backend::TreeId;
 
 pub use check::MvccReport;
 pub use checksum::entry_checksum;
+pub(crate) use damage::check_not_lost;
+pub use damage::{Detour, Failures, Loss};
 pub use deletion::{DeletionLimits, announcement};
 pub use error::{MvccError, Result};
 pub use events::{EventBatch, LiveEvents};

@@ -8,7 +8,7 @@ use super::entries::put_meta;
 use super::error::{MvccError, Result};
 use super::keys::{LOADING, PRUNED, Revision, STATE};
 use super::options::CommandLimits;
-use super::times::{Dating, newest_mark};
+use super::times::Dating;
 use super::usage::Usage;
 use crate::backend::{Batch, Read};
 
@@ -91,7 +91,7 @@ impl MvccState {
             state.pruned = Revision::from_log_key(&bytes)
                 .ok_or_else(|| MvccError::damaged(META, PRUNED, "not a revision"))?;
         }
-        state.dating = Dating::after(newest_mark(read, i64::MAX)?);
+        state.dating = Dating::of(read)?;
         Ok(state)
     }
 

@@ -10,6 +10,7 @@ use varve_types::{
 };
 
 use super::check::MvccReport;
+use super::damage::is_trie_vacant;
 use super::deletion::{DeletionLimits, MaskedBatch, Survey};
 use super::entries::oldest_change;
 use super::entries::put_meta;
@@ -21,7 +22,7 @@ use super::lease::{self, LeaseChange};
 use super::options::{BatchOptions, CommandLimits, CompactBudget};
 use super::reply::{self, PreviousValues, ReplyBudget};
 use super::state::MvccState;
-use super::times::{TimeMark, date};
+use super::times::{Dating, TimeMark, date};
 use super::txn::CompressedValues;
 use super::validate::check_shape;
 use super::view::View;
@@ -115,6 +116,10 @@ pub struct Store {
     /// snapshot, because an old one keeps space from being freed.
     is_unpublished: bool,
     stores_deltas: bool,
+    /// The number of damaged places that [`Store::mend`] has dealt with.
+    pub(super) mended_places: u64,
+    /// Whether the page of the long keys is damaged, and the state hash proves that it had no live one.
+    pub(super) is_trie_vacant: bool,
 }
 
 impl Store {
@@ -126,10 +131,11 @@ impl Store {
     /// [`MvccError::Format`] if a newer version wrote the store, [`MvccError::HalfLoaded`], and
     /// those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn open(backend: Arc<dyn Backend>) -> Result<Self> {
+        backend.keep_twice(META);
         upgrade::upgrade(&*backend)?;
-        let snapshot = long_keys::snapshot(&*backend)?;
-        let state = MvccState::load(&*snapshot)?;
-        let view = View::new(snapshot, state);
+        let state = MvccState::load(&*long_keys::snapshot(&*backend)?)?;
+        let is_trie_vacant = is_trie_vacant(&*backend, state)?;
+        let view = view_of(&*backend, state, is_trie_vacant)?;
         Ok(Self {
             stores_deltas: backend.value_stats().stores_deltas,
             backend,
@@ -142,7 +148,18 @@ impl Store {
             needed: i64::MAX,
             removed: 0,
             is_unpublished: false,
+            mended_places: 0,
+            is_trie_vacant,
         })
+    }
+
+    /// Renews the view, after damaged pages were found or replaced.
+    pub(super) fn reload(&mut self) -> Result<()> {
+        self.is_trie_vacant = self.is_trie_vacant || is_trie_vacant(&*self.backend, self.state)?;
+        let view = view_of(&*self.backend, self.state, self.is_trie_vacant)?;
+        self.state.dating = Dating::of(view.read())?;
+        self.newest.store(Arc::new(view));
+        Ok(())
     }
 
     /// Returns the storage engine, for checkpoints and sizes.
@@ -224,7 +241,7 @@ impl Store {
         let added = std::mem::replace(&mut self.added, CompactBudget::NONE);
         self.survey.expire(now);
         if self.survey.is_pending() {
-            let stored = long_keys::snapshot(&*self.backend)?;
+            let stored = long_keys::joined_unless(self.is_trie_vacant, self.backend.snapshot()?)?;
             self.survey.step(&*stored, self.limits, now)?;
             return Ok(true);
         }
@@ -268,11 +285,11 @@ impl Store {
     /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn begin(&mut self, options: BatchOptions) -> Result<WriteTxn<'_>> {
         let dated = self.state.revision;
-        let batch = long_keys::begin(&*self.backend)?;
+        let batch = long_keys::begin_unless(self.is_trie_vacant, &*self.backend)?;
         // Renews the view if the last batch was dropped. On a full disk, the engine's maintenance
         // frees nothing while the view pins an older state.
         if std::mem::replace(&mut self.is_unpublished, true) {
-            let view = View::new(long_keys::snapshot(&*self.backend)?, self.state);
+            let view = view_of(&*self.backend, self.state, self.is_trie_vacant)?;
             self.newest.store(Arc::new(view));
         }
         let writer = BatchWriter {
@@ -309,6 +326,7 @@ impl Store {
             dated,
             max_reply_bytes: options.max_reply_bytes,
             reply_bytes: 0,
+            is_trie_vacant: self.is_trie_vacant,
         })
     }
 
@@ -322,6 +340,11 @@ impl Store {
     }
 }
 
+fn view_of(backend: &dyn Backend, state: MvccState, is_trie_vacant: bool) -> Result<View> {
+    let snapshot = long_keys::joined_unless(is_trie_vacant, backend.snapshot()?)?;
+    Ok(View::new(snapshot, state))
+}
+
 /// A batch of commands that becomes visible as a whole.
 ///
 /// If a method returns an error, the caller must drop the batch: it may be half done.
@@ -331,7 +354,7 @@ pub struct WriteTxn<'s> {
     /// The store's cache of hashes and sizes precomputed for large deletions. The transaction takes its
     /// content, and puts it back only if it commits.
     survey: &'s mut Survey,
-    backend: &'s dyn Backend,
+    pub(super) backend: &'s dyn Backend,
     newest: &'s ArcSwap<View>,
     added: &'s mut CompactBudget,
     needed: i64,
@@ -346,6 +369,7 @@ pub struct WriteTxn<'s> {
     dated: i64,
     max_reply_bytes: usize,
     reply_bytes: usize,
+    is_trie_vacant: bool,
 }
 
 /// The result of a published batch.
@@ -561,7 +585,7 @@ impl WriteTxn<'_> {
                 let mut body = Vec::new();
                 command.encode_body(&mut body);
                 let name = numbered(MEMBER, member.member_id);
-                writer.batch.put(META, &name, &body)?;
+                put_meta(&mut *writer.batch, &name, &body)?;
                 CommandResponse::MemberAttributes
             }
             Command::LeaseGrant(request) => {
@@ -659,7 +683,7 @@ impl WriteTxn<'_> {
         let before = std::mem::replace(self.published, state);
         self.added.entries += added.entries;
         self.added.bytes += added.bytes + usize::from(state.has_pieces) * put_bytes as usize;
-        let view = Arc::new(View::new(long_keys::snapshot(self.backend)?, state));
+        let view = Arc::new(view_of(self.backend, state, self.is_trie_vacant)?);
         self.newest.store(Arc::clone(&view));
         let events = collector.map(EventCollector::finish);
         let changed = (state.revision > before.revision).then_some(state.revision);

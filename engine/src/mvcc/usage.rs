@@ -16,7 +16,7 @@ use std::ops::RangeInclusive;
 
 use varve_types::{Command, PutRequest, RequestOp, TxnRequest};
 
-use super::entries::newest_change;
+use super::compaction::history_up_to;
 use super::error::Result;
 use super::record::{ChangeKind, LogEntry, VersionRecord};
 use crate::backend::Read;
@@ -76,7 +76,7 @@ impl Usage {
         // The first revision is tried first, because it is often the answer.
         let mut tried = first;
         while first < last {
-            if newest_change(read, tried, LogEntry::history_of)?.unwrap_or(0) >= before {
+            if history_up_to(read, tried)?.unwrap_or(0) >= before {
                 last = tried;
             } else {
                 first = tried + 1;

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use varve_engine::conformance::Random;
-use varve_engine::db::{Db, DbError, Kv, WriteBatch};
+use varve_engine::db::{Db, DbError, Kv, Loss, WriteBatch};
 
 use crate::options;
 
@@ -165,26 +165,68 @@ fn a_write_to_a_damaged_key_does_not_fail_other_writes() {
 }
 
 #[test]
-fn if_log_replay_hits_damage_a_read_only_open_still_serves_the_unaffected_keys() {
+fn a_log_replay_that_hits_damage_loses_only_the_damaged_keys() {
     let dir = tempfile::tempdir().unwrap();
     let db = marked_db(dir.path());
     db.put(&key(3000), b"before").unwrap();
-    db.put(&key(1000), b"new").unwrap();
+    db.write(&puts([1000, 2500], b"new")).unwrap();
     db.put(&key(4000), b"after").unwrap();
     db.delete_range(key(4500)..key(4503)).unwrap();
-    db.delete_range(key(4502)..key(4505)).unwrap();
+    let revision = db.revision();
     drop(db);
     flip_in_marked_value(dir.path());
-    assert!(is_damage(&Db::open(&dir, options()).unwrap_err()));
+    for open in [Db::open_read_only, Db::open] {
+        let db = open(dir.path(), options()).unwrap();
+        let value = |number| db.get(&key(number)).unwrap().map(|kv| kv.value);
+        let expected = [&b"new"[..], b"before", b"after"].map(|it| Some(it.to_vec()));
+        assert_eq!([2500, 3000, 4000].map(value), expected);
+        assert_eq!((value(4501), db.revision()), (None, revision));
+        assert!(
+            db.get(&key(1000))
+                .map_or(true, |kv| kv.unwrap().value == b"new")
+        );
+        assert!(unreadable(&db).iter().all(|number| *number < 2000));
+    }
+}
 
-    let db = Db::open_read_only(&dir, options()).unwrap();
-    assert_eq!(db.get(&key(3000)).unwrap().unwrap().value, b"before");
-    let mut unknown = unreadable(&db);
-    unknown.retain(|number| *number > 2000);
-    assert_eq!(unknown, [4000, 4500, 4501, 4502, 4503, 4504]);
-    assert_eq!(db.iter(key(4001)..key(4500), 0).flatten().count(), 499);
-    assert!(db.iter(key(3990)..key(4010), 0).any(|entry| entry.is_err()));
-    assert!(db.check().is_err() && db.damage().places == 1);
+#[test]
+fn a_rescue_names_the_lost_keys_and_copies_all_others_with_their_revisions() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = dir.path().join("store");
+    let rescued = dir.path().join("rescued");
+    marked_db(&store).close().unwrap();
+    flip_in_marked_value(&store);
+    let Err(DbError::Incomplete { lost }) = Db::rescue(&store, &rescued, options()) else {
+        panic!("the rescue reports no loss");
+    };
+    assert!(lost.contains(&Loss::Key(key(1000))));
+    let damaged = Db::open(&store, options()).unwrap();
+    let copy = Db::open(&rescued, options()).unwrap();
+    assert_eq!(copy.revision(), damaged.revision());
+    for key in (0..5000).map(key) {
+        let found = damaged.get(&key);
+        assert_eq!(found.is_err(), lost.contains(&Loss::Key(key.clone())));
+        assert_eq!(copy.get(&key).unwrap(), found.unwrap_or(None));
+    }
+    copy.check().unwrap();
+}
+
+#[test]
+fn a_scan_never_leaves_out_a_long_key_whose_page_is_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Db::open(&dir, options()).unwrap();
+    db.put(b"short", b"").unwrap();
+    db.put(&[b'M'; 2000], b"").unwrap();
+    db.close().unwrap();
+    let file = tree(dir.path());
+    let is_trie = |page: &[u8]| page[4] == 1 && page[23] == 8;
+    for (number, _) in file.chunks(4096).enumerate().filter(|it| is_trie(it.1)) {
+        overwrite(dir.path(), number * 4096, &[0; 4096]);
+    }
+    let db = Db::open(&dir, options()).unwrap();
+    db.put(b"other", b"").unwrap();
+    assert!(db.get(b"short").unwrap().is_some() && db.get(&[b'M'; 2000]).is_err());
+    assert!(db.iter(.., 0).any(|entry| entry.is_err()));
 }
 
 #[test]
@@ -258,7 +300,7 @@ fn a_store_used_after_damage_returns_correct_data_or_an_error() {
 }
 
 #[test]
-fn damage_found_by_a_compaction_stops_maintenance_but_not_writes() {
+fn a_compaction_gets_past_damaged_history() {
     let dir = tempfile::tempdir().unwrap();
     let db = marked_db(dir.path());
     let revision = db.write(&puts(0..5000, &[2; 200])).unwrap();
@@ -268,8 +310,8 @@ fn damage_found_by_a_compaction_stops_maintenance_but_not_writes() {
         overwrite(dir.path(), at, b"#");
     }
     let db = Db::open(dir.path(), options()).unwrap();
-    let error = db.compact(revision).and_then(|()| db.vacuum()).unwrap_err();
-    assert!(is_damage(&error), "{error}");
+    db.compact(revision).and_then(|()| db.vacuum()).unwrap();
+    assert!(!db.view().compaction_pending() && db.damage().places > 0);
     db.put(b"later", b"yes").unwrap();
     assert_eq!(db.get(b"later").unwrap().unwrap().value, b"yes");
 }

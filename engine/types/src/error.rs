@@ -94,6 +94,7 @@ api_errors! {
     TooManyFiles = 43, 8, "etcdserver: too many open files for the next log segment; nothing was changed, raise the node's limit of open files";
     ReplyDropped = 44, 13, "etcdserver: the request took effect, but its reply was too large and was dropped";
     ReplyDamaged = 45, 15, "etcdserver: the request took effect, but its reply needs a value that is damaged on this member";
+    StoreDamaged = 46, 15, "etcdserver: the request needs data that is damaged on the only member; nothing was changed, stop the member and rescue the readable keys with `varve export`";
     SessionExpired = 50, 2, "mutex: session is expired";
     ElectionNotLeader = 51, 2, "election: not leader";
     ElectionNoLeader = 52, 2, "election: no leader";

@@ -82,7 +82,7 @@ impl BatchWriter<'_> {
         self.set_lease(id, Some(-ttl))
     }
 
-    fn set_lease(&mut self, id: i64, ttl: Option<i64>) -> Result<()> {
+    pub(in crate::mvcc) fn set_lease(&mut self, id: i64, ttl: Option<i64>) -> Result<()> {
         let key = lease_key(id);
         if let Some(old) = self.batch.get(LEASES, &key)? {
             let hash = lease_hash(&key, &old);

@@ -20,6 +20,8 @@ use std::sync::Arc;
 use varve_types::Reader;
 use varve_types::fields::Field;
 
+use super::damage::check_not_lost;
+use super::entries::scan;
 use super::error::{MvccError, Result};
 use super::keys::LOADING;
 use super::record::LogEntry;
@@ -230,17 +232,16 @@ impl SnapshotSource {
                     Some((name, replacement)) if *tree == META && name == key => replacement,
                     _ => value,
                 };
+                check_not_lost(*tree, key, value)?;
                 put_entry(chunk, tree.0, key, value);
                 if chunk.len() >= max_bytes {
                     last = Some((tree.0, key.to_vec()));
-                    return ControlFlow::Break(());
+                    return Ok(ControlFlow::Break(()));
                 }
-                ControlFlow::Continue(())
+                Ok(ControlFlow::Continue(()))
             };
             let bounds = (start, Bound::Unbounded);
-            self.view
-                .read()
-                .scan(*tree, bounds, Direction::Forward, visit)?;
+            scan(self.view.read(), *tree, bounds, Direction::Forward, visit)?;
             if last.is_some() {
                 break;
             }

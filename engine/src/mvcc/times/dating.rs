@@ -10,8 +10,9 @@
 use std::ops::Bound;
 
 use super::{TimeMark, last_revision_until, mark_key, newest_mark};
-use crate::backend::Batch;
+use crate::backend::{Batch, Read};
 use crate::mvcc::TIMES;
+use crate::mvcc::damage::unless_damaged;
 use crate::mvcc::error::Result;
 use crate::tuning::{CLOCK_SKEW_SECONDS, CLOCK_TRUST_SECONDS};
 
@@ -26,6 +27,12 @@ pub(in crate::mvcc) struct Dating {
 }
 
 impl Dating {
+    /// Continues after the newest stored mark, if that can be read.
+    pub(in crate::mvcc) fn of(read: &dyn Read) -> Result<Self> {
+        let newest = unless_damaged(newest_mark(read, i64::MAX))?;
+        Ok(Self::after(newest.flatten()))
+    }
+
     pub(in crate::mvcc) fn after(newest: Option<TimeMark>) -> Self {
         Self {
             newest: newest.map_or(0, |mark| mark.time),

@@ -22,7 +22,7 @@ use super::TIMES;
 use super::budget::StepBudget;
 use super::entries::scan;
 use super::error::{MvccError, Result};
-use crate::backend::{Batch, Bounds, Direction, Read};
+use crate::backend::{Batch, Bounds, Direction, KeySpan, Read};
 
 pub(super) use self::dating::{Dating, copy_mark, date};
 
@@ -81,6 +81,15 @@ pub(super) fn newest_mark(read: &dyn Read, revision: i64) -> Result<Option<TimeM
         },
     )?;
     Ok(found)
+}
+
+/// Returns the entry that makes the time unknown for the revisions in `gap`, whose marks are lost.
+/// A gap before the first mark needs none.
+pub(super) fn mark_of_gap(read: &dyn Read, gap: &KeySpan) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
+    let mut first = [0; 8];
+    (first.iter_mut().zip(&gap.start)).for_each(|(byte, start)| *byte = *start);
+    let before = newest_mark(read, i64::from_be_bytes(first))?;
+    Ok(before.map(|mark| (first.to_vec(), (-mark.earliest()).to_le_bytes().to_vec())))
 }
 
 /// Returns the last revision up to `newest` whose time mark is not later than `time`, or 1.

@@ -1,0 +1,251 @@
+//! Applies the readable part of a command that needs a lost entry, but cannot be refused.
+//!
+//! A lease must end, so its readable keys are deleted. And a command in the replay after a crash may
+//! have been acknowledged, so none of its keys may keep an older value:
+//!
+//! | write of a replayed command | result |
+//! |---|---|
+//! | to a key that is lost | the key stays lost |
+//! | to another key, without a condition | it is applied |
+//! | to another key, under a condition | the key is marked as [`LOST`] |
+//!
+//! Such a command takes a revision even if nothing of it is left, so that later commands get their
+//! former revisions. That is exact for puts. For a deletion or a condition on a lost key, it assumes
+//! that the command wrote.
+
+use std::collections::BTreeMap;
+
+use varve_types::{
+    Action, ApiError, Command, KeyRange, NodePut, PutRequest, RequestOp, TxnRequest,
+};
+
+use super::{LOST, unless_damaged};
+use crate::backend::{Backend, keys_around, successor};
+use crate::mvcc::entries::{decode, has_metadata, peek};
+use crate::mvcc::error::{MvccError, Result};
+use crate::mvcc::keys::Revision;
+use crate::mvcc::reply::ReplyBudget;
+use crate::mvcc::store::{CommandResponse, Reply, WriteTxn};
+use crate::mvcc::write::BatchWriter;
+use crate::mvcc::{LATEST, UNDO_LOG, lease, txn};
+
+/// A way to apply a command that has met damage. Each one needs less of the store than the one
+/// before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Detour {
+    /// Applies the writes that are certain and readable.
+    Partly,
+    /// Marks all keys that the command may write as lost.
+    MarkOnly,
+    /// Changes nothing.
+    Refuse,
+}
+
+/// Counts how often each command of a batch has met damage, by its position in the batch.
+#[derive(Debug, Default)]
+pub struct Failures {
+    counts: BTreeMap<Option<u64>, u8>,
+    /// The command that is being applied.
+    current: Option<u64>,
+}
+
+impl Failures {
+    /// Notes that the command at `position` is applied now. Returns its detour, if it needs one.
+    /// The first failure does not count, because the engine may have repaired the page.
+    #[inline]
+    pub fn enter(&mut self, position: u64) -> Option<Detour> {
+        self.current = Some(position);
+        match self.counts.get(&self.current)? {
+            1 => None,
+            2 => Some(Detour::Partly),
+            3 => Some(Detour::MarkOnly),
+            _ => Some(Detour::Refuse),
+        }
+    }
+
+    /// Notes that no command is being applied.
+    pub fn leave(&mut self) {
+        self.current = None;
+    }
+
+    /// Counts a failure. Returns false if another attempt would fail the same way.
+    pub fn count(&mut self) -> bool {
+        let count = self.counts.entry(self.current.take()).or_default();
+        *count = count.saturating_add(1);
+        *count <= 4
+    }
+
+    /// Returns whether any command takes a detour.
+    pub fn has_detours(&self) -> bool {
+        self.counts.values().any(|count| *count > 1)
+    }
+}
+
+impl WriteTxn<'_> {
+    /// Applies a command that has met damage. It is refused with `StoreDamaged`, unless it ends a
+    /// lease or `is_replayed` after a crash.
+    ///
+    /// A member of a cluster must not call this, because it would differ from the others.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store). After further damage, try
+    /// the next detour in a new batch.
+    pub fn apply_detour(
+        &mut self,
+        command: &Command<'_>,
+        detour: Detour,
+        is_replayed: bool,
+    ) -> Result<Reply> {
+        let mut way = Way {
+            backend: self.backend,
+            writer: &mut self.writer,
+            is_certain: detour == Detour::Partly,
+            is_replayed,
+        };
+        let mut result = Err(ApiError::StoreDamaged);
+        match command {
+            _ if detour == Detour::Refuse => {}
+            Command::LeaseRevoke(revoke) => result = Ok(way.end_leases(&[revoke.id])?),
+            Command::LeaseExpire(expire) => result = Ok(way.end_leases(&expire.ids)?),
+            _ if !is_replayed => {}
+            Command::Put(put) => way.put(put).and_then(|()| way.take_revision())?,
+            Command::DeleteRange(delete) => {
+                way.delete(delete.range(), delete.action)?;
+                way.take_revision()?;
+            }
+            Command::Txn(txn) if !txn.is_read_only() => {
+                way.txn(txn).and_then(|()| way.take_revision())?;
+            }
+            _ => {}
+        }
+        let revision = self.writer.end_command();
+        Ok(Reply { revision, result })
+    }
+}
+
+struct Way<'w, 'b> {
+    backend: &'w dyn Backend,
+    writer: &'w mut BatchWriter<'b>,
+    /// Whether the next writes are known to have happened.
+    is_certain: bool,
+    is_replayed: bool,
+}
+
+impl Way<'_, '_> {
+    fn txn(&mut self, txn: &TxnRequest<'_>) -> Result<()> {
+        let was_certain = self.is_certain;
+        self.is_certain &= txn.compare.is_empty();
+        let failure = txn.failure.iter().filter(|_| !txn.compare.is_empty());
+        for op in txn.success.iter().chain(failure) {
+            match op {
+                RequestOp::Put(put) => self.put(put)?,
+                RequestOp::DeleteRange(delete) => self.delete(delete.range(), delete.action)?,
+                RequestOp::Txn(nested) => self.txn(nested)?,
+                RequestOp::Range(_) => {}
+            }
+        }
+        self.is_certain = was_certain;
+        Ok(())
+    }
+
+    fn put(&mut self, put: &PutRequest<'_>) -> Result<()> {
+        let writer = &mut *self.writer;
+        let is_possible = self.is_certain
+            && put.node == NodePut::default()
+            && is_readable(writer, put.key)?
+            && txn::check_put(&*writer.batch, writer.state.revision, put).is_ok();
+        if !is_possible {
+            return self.mark(put.key);
+        }
+        let budget = &mut ReplyBudget::new(&writer.state, false, 0);
+        writer.put(put, None, budget).map(drop)
+    }
+
+    fn delete(&mut self, range: KeyRange<'_>, action: Action) -> Result<()> {
+        if let KeyRange::One(key) = range {
+            return self.delete_key(key, action);
+        }
+        let keys = keys_around(self.backend, &*self.writer.batch, LATEST, range.bounds())?;
+        keys.iter().try_for_each(|key| self.delete_key(key, action))
+    }
+
+    fn delete_key(&mut self, key: &[u8], action: Action) -> Result<()> {
+        if !self.is_certain || !is_readable(self.writer, key)? {
+            return self.mark(key);
+        }
+        let budget = &mut ReplyBudget::new(&self.writer.state, false, 0);
+        let deleted = (self.writer).delete_range(KeyRange::One(key), action, false, budget);
+        deleted.map(drop)
+    }
+
+    fn end_leases(&mut self, ids: &[i64]) -> Result<CommandResponse> {
+        for &id in ids {
+            self.end_lease(id)?;
+            self.writer.end_command();
+        }
+        Ok(CommandResponse::LeaseEnd { more: false })
+    }
+
+    fn end_lease(&mut self, id: i64) -> Result<()> {
+        let is_own = unless_damaged(lease::belongs_to_key(&*self.writer.batch, id))?;
+        let mut from = Vec::new();
+        while let Some(key) = lease::key_from(&*self.writer.batch, id, &from)? {
+            self.delete_key(&key, Action::Expire)?;
+            if is_own == Some(true) && key.ends_with(b"/") {
+                let end = KeyRange::prefix_end(&key);
+                self.delete(KeyRange::Between(&key, &end), Action::Silent)?;
+            }
+            from = successor(&key);
+        }
+        if unless_damaged(lease::is_stored(&*self.writer.batch, id))? == Some(true) {
+            self.writer.set_lease(id, None)?;
+        }
+        if self.is_replayed && !from.is_empty() {
+            self.take_revision()?;
+        }
+        Ok(())
+    }
+
+    /// Makes reads of `key` fail, unless they do so already.
+    fn mark(&mut self, key: &[u8]) -> Result<()> {
+        let found = unless_damaged(self.writer.batch.get(LATEST, key))?;
+        if found.is_none_or(|value| value.as_deref() == Some(LOST)) {
+            return Ok(());
+        }
+        tracing::error!(
+            "key \"{}\" is lost: its last write needs damaged data",
+            key.escape_ascii()
+        );
+        self.writer.survey = Default::default();
+        self.writer.settle(key)?;
+        self.writer.batch.put(LATEST, key, LOST)?;
+        self.take_revision()
+    }
+
+    /// Ends the command's revision with a lost change.
+    fn take_revision(&mut self) -> Result<()> {
+        let writer = &mut *self.writer;
+        let main = writer.next_revision().main;
+        (writer.batch).put(UNDO_LOG, &Revision::last_of(main).log_key(), LOST)?;
+        writer.changes = writer.changes.max(1);
+        if let Some(collector) = &mut writer.collector {
+            collector.skip(main);
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a write can read the fields of `key`, and its lease.
+fn is_readable(writer: &BatchWriter<'_>, key: &[u8]) -> Result<bool> {
+    let read = &*writer.batch;
+    let fields = || {
+        if let Some(found) = peek(read, LATEST, key, has_metadata)? {
+            let lease = decode(LATEST, key, &found.bytes)?.lease;
+            if lease != 0 {
+                lease::is_stored(read, lease)?;
+            }
+        }
+        Ok::<_, MvccError>(())
+    };
+    Ok(unless_damaged(fields())?.is_some())
+}
