@@ -145,8 +145,5 @@ impl RaftError {
 
 /// Returns whether the store found a damaged page or entry.
 pub fn is_damaged_store(error: &MvccError) -> bool {
-    match error {
-        MvccError::Backend(error) => error.is_damage(),
-        error => matches!(error, MvccError::Damaged { .. } | MvccError::HalfLoaded),
-    }
+    error.is_damage() || matches!(error, MvccError::HalfLoaded)
 }

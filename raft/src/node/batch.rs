@@ -7,7 +7,9 @@ use bytes::Bytes;
 use raft::eraftpb::ConfChangeType;
 use varve_engine::backend::Lookahead;
 use varve_engine::mutations::{Mutation, is_on};
-use varve_engine::mvcc::{CommandResponse, CompressedValues, MvccError, Reply, WriteTxn};
+use varve_engine::mvcc::{
+    CommandResponse, CompressedValues, Detour, Failures, MvccError, Reply, WriteTxn,
+};
 use varve_engine::wal::WalReader;
 use varve_types::{
     AlarmAction, AlarmKind, AlarmRequest, AlarmResponse, ApiError, AuthChange, Caller, Check,
@@ -70,6 +72,10 @@ pub(super) struct ApplyBatch<'a> {
     /// The new users and roles, if an entry changed them.
     pub(super) changed_auth: Option<Auth>,
     pub(super) answers: &'a mut Vec<ProposalReplies>,
+    /// The commands that have met damage in earlier attempts at this batch.
+    pub(super) failures: &'a mut Failures,
+    /// Whether the log entry that is being applied was in the log at startup.
+    pub(super) is_replayed: bool,
     /// The Raft term of the log entry that is being applied. A lease expiry decided in another term is
     /// rejected.
     pub(super) term: u64,
@@ -90,6 +96,7 @@ impl<'a> ApplyBatch<'a> {
         membership: &'a Membership,
         auth: &'a Auth,
         answers: &'a mut Vec<ProposalReplies>,
+        failures: &'a mut Failures,
     ) -> Self {
         Self {
             membership,
@@ -97,6 +104,8 @@ impl<'a> ApplyBatch<'a> {
             auth,
             changed_auth: None,
             answers,
+            failures,
+            is_replayed: false,
             term: 0,
             commands: 0,
             decompressed_bytes: 0,
@@ -190,7 +199,11 @@ impl<'a> ApplyBatch<'a> {
                 txn.look_ahead(ahead);
             }
             let (command, values) = self.decode(opcode, body);
+            let detour = self.failures.enter(self.commands);
             let command = match (command, &caller) {
+                _ if detour == Some(Detour::Refuse) && opcode != opcode::CALLER => {
+                    Err(ApiError::StoreDamaged)
+                }
                 (Ok(command), Some(caller)) => self.permit(txn, command, caller)?,
                 (command, _) => command,
             };
@@ -215,7 +228,10 @@ impl<'a> ApplyBatch<'a> {
                     Ok(CommandResponse::LeaseEnd { more: false })
                 }
                 Ok(command) => {
-                    let reply = self.apply_command(txn, &command, &values, replies.is_some())?;
+                    let reply = match detour {
+                        Some(detour) => self.take_detour(txn, opcode, &command, detour)?,
+                        None => self.apply_command(txn, &command, &values, replies.is_some())?,
+                    };
                     self.count_operation(opcode, reply.result.is_err());
                     if let Some(replies) = &mut replies {
                         replies.push(reply);
@@ -242,7 +258,29 @@ impl<'a> ApplyBatch<'a> {
                 replies.push(Reply { revision, result });
             }
         }
+        self.failures.leave();
         Ok(())
+    }
+
+    /// Refuses a command that needs damaged data, or applies what is left of it.
+    #[cold]
+    fn take_detour(
+        &mut self,
+        txn: &mut WriteTxn<'_>,
+        opcode: u8,
+        command: &Command<'_>,
+        mut detour: Detour,
+    ) -> Result<Reply, RaftError> {
+        if opcode == opcode::COMPRESSED_TXN {
+            detour = Detour::MarkOnly; // `command` lacks the compressed values
+        }
+        if self.is_replayed {
+            let line = "a write in the log needs damaged data, and is replayed without the lost \
+                        keys: stop the member and rescue the readable keys with `varve export`";
+            self.notices.error(line.to_owned());
+        }
+        txn.follow(self.members().cluster_version());
+        Ok(txn.apply_detour(command, detour, self.is_replayed)?)
     }
 
     /// Returns a command or its refusal, and its compressed values.

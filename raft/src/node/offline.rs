@@ -18,6 +18,7 @@ use crate::node::state_machine::StateMachine;
 /// Opens the store of a stopped member and applies the committed entries of its log that the last
 /// checkpoint lacks. If the member is the only voter, all its entries count as committed. Also
 /// returns the number of later log entries, which were not applied but may be committed too.
+/// Keys whose last write needs damaged data are unreadable in the result.
 /// To save the member's data, use [`recover_stopped`].
 ///
 /// The caller holds the lock on the data directory. No file changes if `config.disk` and the disk of
@@ -65,6 +66,7 @@ fn apply_log(member: StoppedMember, last: u64) -> Result<Store, RaftError> {
     let watchers = Box::new(());
     let members = Arc::new(ArcSwap::new(membership));
     let mut machine = StateMachine::new(store, members, reader.clone(), watchers, auth, metrics);
+    machine.replay_all();
     for index in applied + 1..=last {
         let Some(slot) = replayed.log.slot(index) else {
             continue; // the log ends before this index
@@ -83,7 +85,7 @@ fn apply_log(member: StoppedMember, last: u64) -> Result<Store, RaftError> {
             change,
             stages: None,
         });
-        machine.apply_up_to(1, &mut VecDeque::from([job]), entry.term)?;
+        machine.apply_despite_damage(&mut VecDeque::from([job]), entry.term)?;
     }
     Ok(machine.into_store())
 }

@@ -119,6 +119,7 @@ impl<'a> OpenBatch<'a> {
                 index: entry.index,
             };
             self.batch.term = entry.term;
+            self.batch.is_replayed = entry.index <= replayed;
             if is_on(Mutation::EntrySkipped) && self.entries == jobs.len() && position > 0 {
                 break;
             }

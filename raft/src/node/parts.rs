@@ -152,7 +152,13 @@ fn new_replica(
     let applied = store.view().applied().index;
     let unapplied = replayed.log.cached_commands_after(applied);
     store.backend().expect_writes(unapplied);
-    let leases = LeaseTable::of_store(&store.view())?;
+    let leases = match LeaseTable::of_store(&store.view()) {
+        // No other member has the lost leases, so they never expire.
+        Err(error) if error.is_damage() && membership.members().count() == 1 => {
+            LeaseTable::of(store.readable_leases()?)
+        }
+        leases => leases?,
+    };
     Replica::new(settings, replayed, membership, applied, leases)
 }
 

@@ -4,7 +4,8 @@
 //! 1. A batch is published together with the index of its last entry, so the store always knows
 //!    how much of the log it contains. Membership changes are part of the batch.
 //! 2. Every member changes its store in the same way and gives the same replies, also for commands
-//!    that do not decode. The result depends only on the log.
+//!    that do not decode. The result depends only on the log. Only a sole member with a damaged
+//!    store deviates from that.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use varve_engine::backend::{Applied, Backend, Upkeep, VacuumExtent};
-use varve_engine::mvcc::{BatchOptions, LiveEvents, Published, Store, View};
+use varve_engine::mvcc::{BatchOptions, Failures, LiveEvents, Published, Store, View};
 use varve_engine::wal::WalReader;
 use varve_types::AlarmKind;
 
@@ -153,6 +154,11 @@ impl StateMachine {
         self.replayed = replayed;
     }
 
+    /// Treats all entries as those of a log at startup.
+    pub(crate) fn replay_all(&mut self) {
+        self.replayed = u64::MAX - 1;
+    }
+
     /// Returns the options of a batch that begins with the first of `jobs`.
     fn options(&self, jobs: &VecDeque<ApplyJob>) -> BatchOptions {
         let mut options = self.options;
@@ -170,18 +176,63 @@ impl StateMachine {
     /// it leaves some entries for the next batch.
     ///
     /// Fails if the store or the log does. Nothing has changed then, so the caller can try
-    /// again when a full disk has space.
+    /// again when a full disk has space. The only member of a cluster gets past damage in its store.
     pub(crate) fn apply_up_to(
         &mut self,
         most_entries: usize,
         jobs: &mut VecDeque<ApplyJob>,
         term: u64,
     ) -> Result<AppliedBatch, RaftError> {
+        match self.try_apply(most_entries, jobs, term, &mut Failures::default()) {
+            Err(error) if error.is_damage() && self.is_alone(jobs) => {
+                self.apply_despite_damage(jobs, term)
+            }
+            applied => applied,
+        }
+    }
+
+    /// Returns whether no other member applies `jobs`, so that this one may deviate from them.
+    fn is_alone(&self, jobs: &VecDeque<ApplyJob>) -> bool {
+        let is_change =
+            |job: &ApplyJob| matches!(job, ApplyJob::Entry(entry) if entry.change.is_some());
+        self.membership.members().count() == 1 && !jobs.iter().any(is_change)
+    }
+
+    /// Applies the first of `jobs` alone. Mends the store, and refuses the commands that still need
+    /// damaged data: see [`WriteTxn::apply_detour`](varve_engine::mvcc::WriteTxn::apply_detour).
+    #[cold]
+    pub(crate) fn apply_despite_damage(
+        &mut self,
+        jobs: &mut VecDeque<ApplyJob>,
+        term: u64,
+    ) -> Result<AppliedBatch, RaftError> {
+        let mut failures = Failures::default();
+        loop {
+            let error = match self.try_apply(1, jobs, term, &mut failures) {
+                Err(error @ (RaftError::Store(_) | RaftError::Engine(_))) if error.is_damage() => {
+                    error
+                }
+                applied => return applied,
+            };
+            let is_published = self.backend().snapshot()?.applied() != self.applied;
+            if is_published || !(self.store.mend()? || failures.count()) {
+                return Err(error);
+            }
+        }
+    }
+
+    fn try_apply(
+        &mut self,
+        most_entries: usize,
+        jobs: &mut VecDeque<ApplyJob>,
+        term: u64,
+        failures: &mut Failures,
+    ) -> Result<AppliedBatch, RaftError> {
         let started = Instant::now();
         let options = self.options(jobs);
         self.answers.clear();
         let txn = self.store.begin(options)?;
-        let empty = ApplyBatch::new(&self.membership, &self.auth, &mut self.answers);
+        let empty = ApplyBatch::new(&self.membership, &self.auth, &mut self.answers, failures);
         let mut batch = OpenBatch::new(txn, empty, self.applied, started);
         batch.fill(
             jobs,
@@ -191,6 +242,13 @@ impl StateMachine {
             &self.reader,
         )?;
         let mut published = batch.publish(&self.newest_auth)?;
+        // A replay could take a refused command for an acknowledged one.
+        if failures.has_detours()
+            && published.last.index > self.replayed
+            && let Err(error) = self.backend().checkpoint()
+        {
+            tracing::warn!("no checkpoint after a write that needs damaged data: {error}");
+        }
         self.adopt(&mut published);
         Ok(self.reply(published, jobs, term))
     }
@@ -457,7 +515,10 @@ impl StateMachine {
             let mut needed = oldest.min(self.watchers.oldest_needed(view.compacted(), now));
             if needed < view.compacted() {
                 let bytes = self.membership.quota_bytes().max(MIN_READER_HISTORY_BYTES);
-                needed = view.oldest_within(needed, bytes)?;
+                needed = match view.oldest_within(needed, bytes) {
+                    Err(error) if error.is_damage() => view.compacted(),
+                    oldest => oldest?,
+                };
             }
             self.store.keep_from(needed);
         }
@@ -465,7 +526,11 @@ impl StateMachine {
         let is_compacting = is_compacted && self.store.compaction_pending();
         let removed = self.store.removed_changes();
         let started = Instant::now();
-        let more = self.store.tidy(&mut self.upkeep, now, is_idle)?;
+        let more = if self.is_alone(&VecDeque::new()) {
+            self.store.tidy_and_mend(&mut self.upkeep, now, is_idle)?
+        } else {
+            self.store.tidy(&mut self.upkeep, now, is_idle)?
+        };
         if is_compacting {
             let removed = self.store.removed_changes() - removed;
             self.note_compaction(started, removed);

@@ -62,11 +62,15 @@ impl LeaseTable {
     /// Returns the leases of a store that another member sent, or that was just opened. Their
     /// deadlines are unknown.
     pub(crate) fn of_store(view: &View) -> Result<Self, MvccError> {
+        view.leases().map(Self::of)
+    }
+
+    pub(crate) fn of(leases: Vec<LeaseChange>) -> Self {
         let mut table = Self::default();
-        for lease in view.leases()? {
+        for lease in leases {
             table.insert(lease.id, lease.ttl.unwrap_or_default(), 0, 0);
         }
-        Ok(table)
+        table
     }
 
     /// Returns the deadline, as a tick, of a time to live that began during tick `now` or shortly
