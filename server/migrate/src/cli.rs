@@ -31,7 +31,7 @@ struct MigrateCli {
 enum MigrateCommand {
     /// Creates a data directory from the data of etcd 3.4 to 3.6
     Import(Box<ImportArgs>),
-    /// Writes a snapshot for `etcdutl snapshot restore`
+    /// Writes a snapshot for `etcdutl snapshot restore`, or rescues the keys of a damaged store
     Export(Box<ExportArgs>),
 }
 

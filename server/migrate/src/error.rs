@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use varve_client::ClientError;
 use varve_engine::backend::BackendError;
-use varve_engine::mvcc::{MvccError, SnapshotFileError};
+use varve_engine::mvcc::{Loss, MvccError, SnapshotFileError};
 use varve_raft::RaftError;
 
 use crate::new_member::NewMemberError;
@@ -61,6 +61,20 @@ pub enum MigrateError {
     /// A node did not send its data.
     #[error(transparent)]
     Client(#[from] ClientError),
+    /// The store is damaged, so the export has only its readable keys.
+    #[error(
+        "{damage}\nrescued all readable keys, without their history, to {}{}",
+        path.display(),
+        lost_lines(lost)
+    )]
+    Rescued {
+        /// The snapshot that was written.
+        path: PathBuf,
+        /// The first damage that the export met.
+        damage: Box<MvccError>,
+        /// The keys and leases that the snapshot lacks.
+        lost: Vec<Loss>,
+    },
     /// A store failed.
     #[error(transparent)]
     Store(#[from] MvccError),
@@ -99,4 +113,11 @@ pub(crate) fn io_failed(
         path: path.clone(),
         source,
     }
+}
+
+fn lost_lines(lost: &[Loss]) -> String {
+    if lost.is_empty() {
+        return "; no key is lost".to_owned();
+    }
+    lost.iter().map(|loss| format!("\nlost: {loss}")).collect()
 }

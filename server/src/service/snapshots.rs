@@ -14,7 +14,9 @@ use tokio::sync::oneshot;
 use tokio::task::{block_in_place, spawn_blocking};
 use tokio::time::timeout;
 use varve_engine::backend::Applied;
+use varve_engine::mvcc::MvccError;
 use varve_engine::mvcc::{SnapshotInfo, SnapshotSource};
+use varve_migrate::MigrateError;
 use varve_protocol::{ErrorCode, SnapshotBase, WireError};
 use varve_raft::without_token_key;
 use varve_types::{ApiError, Need, ResponseHeader};
@@ -70,7 +72,7 @@ impl Guarded {
         drop(view);
         let before = self.node.backend().stats();
         let next = |sent: u64| {
-            let bytes = source.next_chunk(CHUNK_BYTES).map_err(internal)?;
+            let bytes = source.next_chunk(CHUNK_BYTES).map_err(unreadable)?;
             let bytes = bytes.unwrap_or_default();
             let left = before.used_bytes.saturating_sub(sent + bytes.len() as u64);
             Ok((bytes, (!source.is_done()).then_some(left.max(1))))
@@ -98,7 +100,10 @@ impl Guarded {
             let _ = done.send((directory, file));
         });
         let (_directory, file) = exported.await.map_err(internal)?;
-        let mut file = file.map_err(internal)?;
+        let mut file = file.map_err(|error| match error {
+            MigrateError::Store(error) => unreadable(error),
+            error => internal(error),
+        })?;
         let length = file.metadata().map_err(internal)?.len() - CHECKSUM_BYTES;
         let next = |sent: u64| {
             let size = match length - sent {
@@ -177,6 +182,16 @@ fn too_slow(harm: &str, max_pause: Duration) -> WireError {
     );
     tracing::warn!("{text}");
     WireError::new(ErrorCode::Api(ApiError::Timeout), text)
+}
+
+fn unreadable(error: MvccError) -> WireError {
+    if !error.is_damage() {
+        return internal(error);
+    }
+    internal(format!(
+        "{error}. Save a snapshot of another member. If there is none, stop this one and rescue its \
+         readable keys with `varve export --from DATA_DIR --to FILE`"
+    ))
 }
 
 fn internal(error: impl std::fmt::Display) -> WireError {

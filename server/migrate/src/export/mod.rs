@@ -57,6 +57,9 @@ pub struct Exported {
 
 impl Export {
     /// Writes the snapshot. The file is renamed into place once it is complete and synced.
+    ///
+    /// If the store is damaged, writes its readable keys without their history, and fails with
+    /// [`MigrateError::Rescued`].
     pub fn run(&self) -> Result<Exported, MigrateError> {
         Ok(self.run_to_last_entry()?.0)
     }
@@ -75,24 +78,23 @@ impl Export {
             .tempdir_in(parent)
             .map_err(io_failed("create a directory in", parent))?;
         let opened = self.source.recover(scratch.path())?;
-        let view = opened.store.view();
         let path = scratch.path().join("db");
         let failed = io_failed("write", &path);
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(FILE_MODE)
-            .open(&path)
-            .map_err(&failed)?;
-        let keys = view.count(KeyRange::From(b"\0"), 0)? as u64;
-        let revisions = view.revision() - view.compacted().max(1);
-        let job = ExportJob {
-            directory: scratch.path(),
-            go_on: &|| true,
-            bar: progress::of_changes("exporting", keys + revisions.unsigned_abs()),
+        let view = opened.store.view();
+        let mut rescued = None;
+        let (mut file, changes) = match write_file(&view, scratch.path(), &path) {
+            Err(MigrateError::Store(damage)) if damage.is_damage() => {
+                let mut copy = source::empty_store(&scratch.path().join("rescued"))?;
+                let lost = opened.store.rescue(&mut copy, view.applied())?;
+                rescued = Some(MigrateError::Rescued {
+                    path: self.to.clone(),
+                    damage: Box::new(damage),
+                    lost,
+                });
+                write_file(&copy.view(), scratch.path(), &path)?
+            }
+            written => written?,
         };
-        let (mut file, changes) = job.write(&view, file)?;
         let bytes = file.metadata().map_err(&failed)?.len();
         match &target {
             Target::File(target) => {
@@ -111,8 +113,28 @@ impl Export {
             bytes,
             left_out: opened.left_out,
         };
-        Ok((exported, view.applied()))
+        rescued.map_or(Ok((exported, view.applied())), Err)
     }
+}
+
+/// Writes the snapshot of `view` to `path`. Returns the file, rewound, and the number of changes.
+fn write_file(view: &View, directory: &Path, path: &Path) -> Result<(File, u64), MigrateError> {
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(FILE_MODE)
+        .open(path)
+        .map_err(io_failed("write", path))?;
+    let keys = view.count(KeyRange::From(b"\0"), 0)? as u64;
+    let revisions = view.revision() - view.compacted().max(1);
+    let job = ExportJob {
+        directory,
+        go_on: &|| true,
+        bar: progress::of_changes("exporting", keys + revisions.unsigned_abs()),
+    };
+    job.write(view, file)
 }
 
 /// Writes a snapshot of `view` in etcd's format, with the SHA-256 at its end. Returns the file,

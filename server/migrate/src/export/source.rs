@@ -158,6 +158,15 @@ fn copy_all(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
+/// Creates a temporary store in the file `path`.
+pub(super) fn empty_store(path: &Path) -> Result<Store> {
+    Ok(Store::open(temporary_backend(path)?)?)
+}
+
+fn temporary_backend(path: &Path) -> Result<Arc<dyn Backend>, BackendError> {
+    registry::open_store(btree::NAME, &PsyncDisk::new(), path, &Options::default())
+}
+
 /// Loads the chunks of a snapshot into a temporary store.
 struct Loading {
     backend: Arc<dyn Backend>,
@@ -167,9 +176,7 @@ struct Loading {
 
 impl Loading {
     fn new(scratch: &Path) -> Result<Self> {
-        let path = scratch.join("store");
-        let backend =
-            registry::open_store(btree::NAME, &PsyncDisk::new(), &path, &Options::default())?;
+        let backend = temporary_backend(&scratch.join("store"))?;
         Ok(Self {
             sink: SnapshotSink::new(Arc::clone(&backend))?,
             backend,
