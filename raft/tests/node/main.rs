@@ -2,6 +2,7 @@
 
 mod cluster;
 mod common;
+mod damage;
 mod full_disk;
 mod order;
 #[path = "../released/mod.rs"]

@@ -1,0 +1,124 @@
+//! Single commands of a sole member that meet a damaged leaf of keys.
+
+use varve_engine::mvcc::SnapshotSource;
+use varve_types::{
+    ApiError, Command, Compare, CompareTarget, DeleteRangeRequest, PutRequest, RequestOp,
+    TxnRequest,
+};
+
+use super::stores::{Damaged, Kind, Open};
+use super::{copy_of, key, pages};
+use crate::common::{TIMEOUT, command, propose};
+
+const LAST: usize = 999;
+
+/// Returns a member with a checkpoint of 1,000 keys, and the leaf of its first key.
+fn member(dir: &std::path::Path) -> (Open, u64) {
+    let store = Kind::Member.open(dir);
+    for number in 0..=LAST {
+        store.apply(&command(&key(number), b"old")).unwrap();
+    }
+    store.checkpoint();
+    let file = Kind::Member.store_file(dir);
+    (store, pages::first_leaf(&file, 1))
+}
+
+fn put<'a>(key: &'a [u8]) -> RequestOp<'a> {
+    RequestOp::Put(PutRequest::new(key, b"new"))
+}
+
+fn txn<'a>(compare: Vec<Compare<'a>>, success: Vec<RequestOp<'a>>) -> Command<'a> {
+    let failure = Vec::new();
+    Command::Txn(TxnRequest {
+        compare,
+        success,
+        failure,
+    })
+}
+
+#[test]
+fn only_the_command_that_needs_a_lost_key_is_refused_and_no_replay_revives_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, leaf) = member(dir.path());
+    store.close();
+    pages::zero(&Kind::Member.store_file(dir.path()), leaf);
+    let store = Kind::Member.open(dir.path());
+    let Open::Member(node) = &store else {
+        unreachable!()
+    };
+    let keys = [0, 700, 800, LAST].map(key);
+    let commands = [
+        command(&keys[1], b"new"),
+        txn(Vec::new(), vec![put(&keys[2]), put(&keys[0])]),
+        command(&keys[3], b"new"),
+    ];
+    let replies = propose(node.handle(), &commands).recv_timeout(TIMEOUT);
+    let replies = replies.unwrap().unwrap().replies;
+    let outcomes = Vec::from_iter(replies.into_iter().map(|it| (it.revision, it.result.err())));
+    let refused = Some(ApiError::StoreDamaged);
+    assert_eq!(outcomes, [(1002, None), (1002, refused), (1003, None)]);
+
+    let killed = copy_of(dir.path());
+    let store = Kind::Member.open(killed.path());
+    assert_eq!(store.get(&keys[2]).unwrap().unwrap(), b"old");
+    assert_eq!(store.view().unwrap().revision(), 1003);
+}
+
+#[test]
+fn after_a_replay_over_a_lost_leaf_each_key_has_its_acknowledged_value_or_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, leaf) = member(dir.path());
+    let keys = [0, 1, 2, 500, 700, 800, LAST].map(key);
+    let is_old = Compare::equal(&keys[1], CompareTarget::Value(b"old"));
+    let is_of_first_txn = Compare::equal(&keys[4], CompareTarget::Mod(1002));
+    let deletion = DeleteRangeRequest {
+        range_end: &keys[3],
+        ..DeleteRangeRequest::key(&keys[2])
+    };
+    for command in [
+        txn(Vec::new(), vec![put(&keys[0]), put(&keys[4])]),
+        txn(vec![is_old], vec![put(&keys[5])]),
+        Command::DeleteRange(deletion),
+        txn(vec![is_of_first_txn], vec![put(&keys[6])]),
+    ] {
+        store.apply(&command).unwrap();
+    }
+    let killed = copy_of(dir.path());
+    pages::zero(&Kind::Member.store_file(killed.path()), leaf);
+
+    let store = Kind::Member.open(killed.path());
+    let found = [0, 499, 500, 700, 800, LAST].map(|number| store.get(&key(number)));
+    let has = |value: &[u8]| Ok(Some(value.to_vec()));
+    let expected = [
+        Err(Damaged),
+        Ok(None),
+        has(b"old"),
+        has(b"new"),
+        Err(Damaged),
+        has(b"new"),
+    ];
+    assert_eq!(found, expected);
+    assert_eq!(store.view().unwrap().revision(), 1005);
+}
+
+#[test]
+fn a_snapshot_fails_until_lost_history_is_compacted() {
+    let dir = tempfile::tempdir().unwrap();
+    member(dir.path()).0.close();
+    let file = Kind::Member.store_file(dir.path());
+    for leaf in &pages::kinds(&file, Kind::Member.trees())["leaf of UNDO_LOG"] {
+        pages::zero(&file, *leaf);
+    }
+    let store = Kind::Member.open(dir.path());
+    let has_snapshot = || {
+        let mut source = SnapshotSource::new(store.view().unwrap());
+        std::iter::from_fn(|| source.next_chunk(1 << 20).transpose()).all(|chunk| chunk.is_ok())
+    };
+    store.apply(&command(&key(0), b"new")).unwrap();
+    assert!(!has_snapshot());
+    assert!(store.view().unwrap().hash_at(500).is_err());
+    store.compact();
+    assert!(has_snapshot());
+    store.close();
+    assert!(Kind::Member.open(dir.path()).is_intact());
+}
