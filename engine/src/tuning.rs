@@ -312,46 +312,35 @@ pub(crate) const LOAD_CHECKPOINT_BYTES: usize = 64 << 20;
 
 // ---- Compression (`papers/engine.md`) ----
 
-/// Minimum length of a value that is stored as a delta. A shorter value saves too few bytes to
-/// justify the CPU time.
+/// Minimum length of a value that is compressed, alone or as a delta. A shorter value saves too few
+/// bytes to justify the CPU time.
 pub(crate) const MIN_DELTA_BYTES: usize = 192;
 
-/// Maximum length of a value that is stored as a delta, and so of a base. It is above etcd's limit for a request.
-/// Longer values get LZ4.
+/// Minimum length of a value that is compressed alone with zstd. A shorter one gets LZ4, which is
+/// several times as fast, and saves nearly as much of it.
+pub(crate) const MIN_ZSTD_BYTES: usize = 4 << 10;
+
+/// Maximum length of a value that is stored as a delta, and of a base. It is above etcd's limit for a request.
 pub(crate) const MAX_BASE_BYTES: usize = 2 << 20;
 
-/// A value becomes a new delta base if every candidate delta is longer than this percentage of the
-/// value, plus [`DELTA_SLACK_BYTES`]. A lower percentage makes more bases, which cost time and cache.
-/// A higher one makes each later version longer.
+/// A value is compressed alone if its delta is longer than this percentage of the value, plus
+/// [`DELTA_SLACK_BYTES`]. A lower percentage makes more bases, which cost time and cache. A higher
+/// one makes each later version longer.
 pub(crate) const DELTA_PERCENT: usize = 10;
 
-/// The same percentage for an update in a `Kv`. It keeps no history, so a longer delta is stored only once,
-/// and saves the search and the compression of a new base.
-pub(crate) const SOLE_DELTA_PERCENT: usize = 35;
+/// The same percentage for an update in a `Kv`. It keeps no history, so a longer delta is stored only once.
+pub(crate) const SOLE_DELTA_PERCENT: usize = 30;
 
-/// Further bytes that a delta may have. A base costs some bytes besides its content, and pays off
-/// only if its value is updated. Many short values never are, such as Kubernetes events.
+/// Further bytes that a delta may have, because a short value compresses badly alone.
 pub(crate) const DELTA_SLACK_BYTES: usize = 192;
 
-/// Minimum length of a value that its proposer compresses with zstd, if it has no short delta.
-/// Shorter values mostly resemble a base, so the stores would not use their frames.
+/// Minimum length of a value that its proposer compresses with zstd, if it has no short delta. A
+/// busy member would store a shorter one plain, which is faster than any decoding of a frame.
 pub(crate) const MIN_PROPOSED_FRAME_BYTES: usize = 16 << 10;
-
-/// Number of similar delta bases that are tried for a value, after the base of the key's previous
-/// value.
-pub(crate) const SIMILAR_BASES: usize = 4;
 
 /// Compression counts as failed unless it shrinks its input to this percentage or less. A smaller
 /// saving is not worth the time.
 pub(crate) const MAX_COMPRESSED_PERCENT: usize = 67;
-
-/// A delta base is stored a second time once more keys than this share it. So damage to one base
-/// costs at most this many keys, and damage to a leaf of bases about as many as to a leaf of keys.
-pub(crate) const MAX_UNCOPIED_KEYS: u8 = 2;
-
-/// The copy of a base gets pages of its own once this many keys share it, so that no bad page hits
-/// both. For fewer keys, a page could take more space than their deltas save.
-pub(crate) const MIN_APART_COPY_KEYS: u8 = 32;
 
 /// Maximum memory for decoded delta bases in each store.
 pub(crate) const BASE_CACHE_BYTES: usize = 32 << 20;
@@ -362,7 +351,7 @@ pub(crate) const SCRUB_BASE_CACHE_BYTES: usize = 4 << 20;
 /// Decoded delta bases take at most the memory of the machine or container divided by this.
 pub(crate) const BASE_CACHE_MEMORY_DIVISOR: u64 = 16;
 
-/// The level of zstd for delta bases, network links and snapshot files. It is the fastest one with
+/// The level of zstd for values and snapshots. It is the fastest one with
 /// entropy coding.
 pub(crate) const ZSTD_LEVEL: i32 = 1;
 
@@ -397,12 +386,11 @@ pub(crate) const MAX_SWEEP_STEP_PUTS: usize = 8192;
 /// since the step before.
 pub(crate) const SWEEP_STEP_ENTRIES: usize = 512;
 
-/// A sweep that puts a value again counts one more entry for each this many bytes.
-pub(crate) const SWEEP_ENTRY_BYTES: usize = 4096;
+/// A sweep that encodes a value again counts one more entry for each this many bytes.
+pub(crate) const SWEEP_ENTRY_BYTES: usize = 1024;
 
-/// The free space that the conversion of an older store needs, in percent of that store. It writes all
-/// values again, faster than garbage collection frees their old places. The rest is left for new writes.
-pub(crate) const CONVERSION_ROOM_PERCENT: u64 = 150;
+/// The free space that a sweep leaves for clients' writes when it encodes a value again.
+pub(crate) const SWEEP_SPARE_BYTES: usize = 256 << 10;
 
 // ---- Values in leaves ----
 

@@ -439,21 +439,9 @@ pub(crate) const PEER_RECEIPT_INTERVAL: Duration = Duration::from_millis(1500);
 /// that peer is still arriving.
 pub(crate) const PEER_ARRIVAL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Compression on one peer connection may use at most one part in this many of the Raft thread's
-/// time, because that thread limits the write throughput.
-pub(crate) const LINK_PACKING_DIVISOR: u32 = 20;
-
-/// The divisor for frames of at least [`LINK_LONG_FRAME_BYTES`]. Most frames are that long only while
-/// writes queue up.
-pub(crate) const LINK_LONG_PACKING_DIVISOR: u32 = 60;
+/// Raft messages of this many bytes are written by the task of their connection, so that their sender does
+/// not spend that time.
 pub(crate) const LINK_LONG_FRAME_BYTES: usize = 16 << 10;
-
-/// Burst allowance of compression on a peer connection: it may spend its CPU share of this period
-/// in advance.
-pub(crate) const LINK_PACKING_BURST: Duration = Duration::from_secs(1);
-
-/// Time for which a peer connection sends its frames uncompressed once it has used up its share.
-pub(crate) const LINK_PACKING_PAUSE: Duration = Duration::from_secs(10);
 
 /// Timeout for TCP acknowledgements of sent bytes, after which a peer's host counts as dead.
 pub(crate) const PEER_ACK_TIMEOUT: Duration = Duration::from_secs(5);

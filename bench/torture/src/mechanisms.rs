@@ -36,7 +36,7 @@ const MECHANISMS: &[(&str, &[Fault], CountSource)] = &[
     ("delta in an entry applied", &[], Metric("varve_wal_applied_deltas_total")),
     ("frame in an entry applied", &[], Metric("varve_wal_applied_frames_total")),
     ("compare of a compressed transaction failed", &[], Metric("varve_wal_outdated_transactions_total")),
-    ("link compressed", &[], Metric("varve_peer_saved_bytes_total")),
+    ("snapshot transfer compressed", &[ReplaceMember], Metric("varve_peer_saved_bytes_total")),
     ("stuck disk noticed", &[DiskHangs], Metric("varve_disk_stalls_total")),
     ("states compared", &[], Metric("varve_state_checks_total")),
     ("read confirmed by a quorum", &[], Metric("varve_raft_read_rounds_total")),

@@ -8,7 +8,7 @@ use super::error::Result;
 use super::scrub::{Damage, ScrubStep};
 use super::types::{
     ALL_KEYS, Applied, Bounds, CheckReport, Direction, Encoding, Entry, Headers, Keep, MAX_TREES,
-    Original, Peek, PeekVisitor, Stats, Sums, TreeId, VacuumExtent, ValueStats, Visitor,
+    Peek, PeekVisitor, Stats, Sums, TreeId, VacuumExtent, ValueStats, Visitor,
 };
 use super::upkeep::CheckpointReason;
 
@@ -240,12 +240,6 @@ pub trait Read {
         })?;
         Ok(sums)
     }
-
-    /// Returns a value that lies among damaged bytes. Only the part that [`Read::peek`] returns is
-    /// verified, so the caller needs a checksum there that covers the rest.
-    fn get_unverified(&self, _tree: TreeId, _key: &[u8]) -> Option<Vec<u8>> {
-        None
-    }
 }
 
 /// A published store state. Later batches do not change it.
@@ -356,37 +350,6 @@ pub trait Batch: Read {
     /// # Errors
     /// Returns the errors of [`Batch::put`].
     fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        self.put(tree, key, value)
-    }
-
-    /// Like [`Batch::put_near`], for a value that ends with a copy of `original`. A layer that
-    /// compresses values then copies the compressed form, instead of making a second one.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Batch::put`].
-    fn put_copy(
-        &mut self,
-        tree: TreeId,
-        key: &[u8],
-        value: &[u8],
-        _original: Original<'_>,
-    ) -> Result<()> {
-        self.put_near(tree, key, value)
-    }
-
-    /// Like [`Batch::put`], for a value that ends with `length` bytes that resemble the values
-    /// of the entries `like`. A layer that compresses values tries their bases first.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Batch::put`].
-    fn put_like(
-        &mut self,
-        tree: TreeId,
-        key: &[u8],
-        value: &[u8],
-        _length: usize,
-        _like: &[(TreeId, &[u8])],
-    ) -> Result<()> {
         self.put(tree, key, value)
     }
 

@@ -214,25 +214,29 @@ pub struct Encoding<'e> {
     pub(crate) is_lost: bool,
 }
 
-/// The entry whose value [`Batch::put_copy`](super::Batch::put_copy) copies.
-#[derive(Debug, Clone, Copy)]
-pub struct Original<'k> {
-    /// The entry's tree.
-    pub tree: TreeId,
-    /// The entry's key.
-    pub key: &'k [u8],
-    /// The length of the entry's value.
-    pub length: usize,
-}
-
-/// Tells an engine how the values begin that a layer above it has encoded: see
+/// Tells an engine how the values of a layer above it begin: see
 /// [`Batch::keep_headers`](super::Batch::keep_headers).
 pub trait Headers: Send + Sync + std::fmt::Debug {
     /// Returns the header of the value `stored`, or `None` if it has none.
     fn header(&self, tree: TreeId, key: &[u8], stored: &[u8]) -> Option<Header>;
+
+    /// Describes the value with this `beginning`, if it is a version of a key.
+    fn version(&self, _tree: TreeId, _beginning: &[u8]) -> Option<Version> {
+        None
+    }
 }
 
-/// The part of an encoded value that an engine keeps beside its key.
+/// A value that holds a version of a key. Only the layer of
+/// [compression](crate::compression::compressed) can read it.
+#[derive(Debug, Clone, Copy)]
+pub struct Version {
+    /// The number of bytes before the user's value.
+    pub(crate) fields_bytes: usize,
+    /// The entry that holds the version before, if the store still has it.
+    pub(crate) predecessor: (TreeId, [u8; 12]),
+}
+
+/// The part of a value that an engine keeps beside its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Header {
@@ -287,18 +291,16 @@ pub struct ValueStats {
     pub stores_deltas: bool,
     /// Number of values since the store was opened that were stored as deltas.
     pub deltas: u64,
-    /// Number of deltas that were composed from an [`Encoding`], without a search.
+    /// Number of deltas that were composed from an [`Encoding`], without reading a base.
     pub composed_deltas: u64,
-    /// Number of bases that took their frame from an [`Encoding`].
+    /// Number of values since the store was opened that were compressed alone, and may become bases.
+    pub packed_values: u64,
+    /// Number of such values that took their frame from an [`Encoding`].
     pub adopted_frames: u64,
-    /// Number of plain values that became the base of their successor, without a copy.
+    /// Number of values that became the base of their successor, without a copy.
     pub promoted_values: u64,
-    /// Number of values that [`Batch::put_copy`](super::Batch::put_copy) copied in their compressed
-    /// form, without compressing them again.
-    pub copied_forms: u64,
-    /// Number of bases since the store was opened that were stored a second time, because many keys
-    /// share them.
-    pub copied_bases: u64,
+    /// Number of values that a vacuum has encoded again, because their base was a removed version.
+    pub rebased_values: u64,
     /// Stored bytes of the bases of all deltas.
     pub base_bytes: u64,
     /// An estimate of the part of `base_bytes` that no value needs any more.

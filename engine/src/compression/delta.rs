@@ -22,7 +22,7 @@ use crate::varint;
 
 /// Length of a word: the bytes that are compared at once. A base is indexed at multiples of this
 /// length.
-pub(crate) const WORD_BYTES: usize = 8;
+const WORD_BYTES: usize = 8;
 /// The search takes longer steps after each run of this many bytes without a match.
 const PATIENCE_BYTES: usize = 128;
 /// The bits of a hash table slot that hold the index of a word in the base.
@@ -50,7 +50,7 @@ struct Differ {
     slots: Vec<u32>,
 }
 
-pub(crate) fn hash(word: u64) -> u64 {
+fn hash(word: u64) -> u64 {
     word.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
@@ -196,12 +196,13 @@ impl<'v> Writer<'v> {
     }
 }
 
-/// Returns the delta from `value[start..]` to `value`, whose first `head` bytes are a literal.
-pub(crate) fn from_end(value: &[u8], start: usize, head: usize) -> Vec<u8> {
-    let at = start.max(head);
-    let mut writer = Writer::new(value, at + 2 * WORD_BYTES);
-    writer.copy(at, at - start, value.len() - at);
-    writer.finish()
+/// Returns the delta to the value that is `range` of the base.
+pub(crate) fn of_range(range: Range<usize>) -> Vec<u8> {
+    let mut out = Vec::with_capacity(2 * WORD_BYTES);
+    put_literal(&mut out, &[]);
+    put_copy(&mut out, range.len(), range.start as i64);
+    put_literal(&mut out, &[]);
+    out
 }
 
 /// A literal of a delta, and the range of the base that is copied after it. The range is empty after
@@ -263,21 +264,15 @@ fn placed_steps(delta: &[u8]) -> Option<Vec<PlacedStep<'_>>> {
 }
 
 /// Joins two deltas. `first` turns a base into a former value, and `second` turns that value, from
-/// its offset `former_start` on, into a new one. Returns the delta from the base to `header` followed
-/// by the new value. Both deltas must be [valid](is_valid).
+/// its offset `former_start` on, into a new one. Returns the delta from the base to the new value.
+/// Both deltas must be [valid](is_valid).
 ///
 /// The time depends only on the lengths of the deltas.
-pub(crate) fn compose(
-    first: &[u8],
-    former_start: usize,
-    header: &[u8],
-    second: &[u8],
-) -> Option<Vec<u8>> {
+pub(crate) fn compose(first: &[u8], former_start: usize, second: &[u8]) -> Option<Vec<u8>> {
     let steps = placed_steps(first)?;
-    let most = header.len() + first.len() + second.len();
+    let most = first.len() + second.len();
     let mut out = Vec::with_capacity(most);
     let mut pending = Vec::with_capacity(most);
-    pending.extend_from_slice(header);
     let mut source_done = 0;
     for_each_step(second, |(literal, wanted), _| {
         pending.extend_from_slice(literal);
@@ -384,12 +379,6 @@ pub(crate) fn head(mut delta: &[u8]) -> Option<&[u8]> {
     Some(&delta[..length.min(delta.len())])
 }
 
-/// Returns the number of bytes of `delta` that follow the first `most` bytes of its first literal.
-pub(crate) fn bytes_after_head(mut delta: &[u8], most: usize) -> Option<usize> {
-    let length = varint::take_usize(&mut delta)?;
-    delta.len().checked_sub(length.min(most))
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;
@@ -450,26 +439,26 @@ mod tests {
         #[test]
         fn composed_deltas_stay_short_and_give_each_version_from_the_first_base(
             base in vec(any::<u8>(), 100..3000),
-            versions in vec((edits(), vec(any::<u8>(), 0..60), 0..3000_usize), 1..6),
+            versions in vec((edits(), 0..3000_usize), 1..6),
+            start in 0..60_usize,
             head in 0..50_usize,
         ) {
-            let mut former = base.clone();
-            let mut former_start = 0;
-            let mut delta = from_end(&base, 0, head);
-            for (edits, header, turn) in versions {
+            let mut former = base[start..].to_vec();
+            let mut former_start = start / 2;
+            let mut delta = of_range(start - former_start..base.len());
+            for (edits, turn) in versions {
                 let mut value = edited(&former, &edits);
                 let turn = turn % (value.len() + 1);
                 value.rotate_left(turn);
-                let record = [&header[..], &value].concat();
                 let second = diff(&former, &value, head);
                 prop_assert!(is_valid(&second, former.len(), value.len()));
-                let most = head + header.len() + 2 * (delta.len() + second.len()) + 20;
-                delta = compose(&delta, former_start, &header, &second).unwrap();
+                let most = head + 2 * (delta.len() + second.len()) + 20;
+                delta = compose(&delta, former_start, &second).unwrap();
                 prop_assert!(delta.len() <= most);
-                prop_assert!(super::head(&delta).unwrap().len() >= head.min(record.len()));
-                prop_assert_eq!(applied(&base, &delta, record.len()), Some(record));
+                prop_assert!(super::head(&delta).unwrap().len() >= head.min(value.len()));
+                prop_assert_eq!(applied(&base, &delta, value.len()), Some(value.clone()));
                 former = value;
-                former_start = header.len();
+                former_start = 0;
             }
         }
 

@@ -12,6 +12,7 @@
 
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::entry_rules::EntryRules;
 use super::record::VersionRecord;
 
 /// Bytes of fixed-size input to the hash of a key's version: revision, sub-revision, create revision, version
@@ -20,15 +21,16 @@ const FIELDS_BYTES: usize = 8 + 4 + 8 + 8 + 8 + 16;
 /// Longest key that is hashed without an allocation.
 const SHORT_KEY_BYTES: usize = 256 - FIELDS_BYTES;
 
-/// Size of key plus value, in bytes, from which an MVCC record stores its own hash, so that an update need
-/// not read the old value. It must be below every engine's threshold for key-value separation ([`Peek`]).
-///
-/// [`Peek`]: crate::backend::Peek
+/// Size of key plus value, in bytes, from which a record stores its hash under all rules.
 pub(super) const LONG_BYTES: usize = 1024;
+/// Maximum length of a value that stays beside the fields of its record, which then need no hash.
+pub(super) const MAX_SHORT_VALUE_BYTES: usize = 48;
 
-/// Whether the record of a live key stores its hash.
-pub(super) fn stores_hash(key: &[u8], value_length: usize) -> bool {
+/// Whether the record of a live key stores its hash. It can then be replaced or deleted without its
+/// value, which may be damaged. Up to cluster version 2, replies depend on the lengths of records.
+pub(super) fn stores_hash(key: &[u8], value_length: usize, rules: EntryRules) -> bool {
     key.len() + value_length >= LONG_BYTES
+        || value_length > MAX_SHORT_VALUE_BYTES && rules.limits_plain_replies
 }
 
 /// Returns the hash of a record. Reads the value only if the record does not store its

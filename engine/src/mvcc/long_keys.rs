@@ -24,10 +24,11 @@ use std::sync::Arc;
 
 use varve_types::MAX_STORED_KEY_BYTES;
 
+use super::verified;
 use crate::backend::{
     Applied, Backend, BackendError, Batch, Bounds, Direction, Encoding, Entry, Keep, MAX_TREES,
-    Original, Peek, PeekVisitor, Read, Result, Snapshot, Sums, TreeId, Visitor, break_if,
-    first_key, is_empty, put_with_copy,
+    Peek, PeekVisitor, Read, Result, Snapshot, Sums, TreeId, Visitor, break_if, first_key,
+    is_empty, put_with_copy,
 };
 use crate::forward::forward;
 
@@ -47,7 +48,7 @@ struct LongKeys<S> {
 
 /// Returns the newest state of `backend`, with its long keys.
 pub(super) fn snapshot(backend: &dyn Backend) -> Result<Arc<dyn Snapshot>> {
-    joined(backend.snapshot()?)
+    Ok(verified::snapshot(backend, joined(backend.snapshot()?)?))
 }
 
 /// Wraps a stored snapshot, so that reads also find its long keys.
@@ -61,7 +62,9 @@ pub(super) fn joined(stored: Arc<dyn Snapshot>) -> Result<Arc<dyn Snapshot>> {
 
 /// Starts a batch that accepts long keys.
 pub(super) fn begin(backend: &dyn Backend) -> Result<Box<dyn Batch + '_>> {
-    Ok(Box::new(LongKeys::new(backend.begin()?)?))
+    let mut stored = backend.begin()?;
+    stored.keep_headers(super::headers::of_records());
+    Ok(verified::batch(backend, Box::new(LongKeys::new(stored)?)))
 }
 
 /// Returns whether `read` has any long key.
@@ -441,33 +444,6 @@ impl Batch for LongKeys<Box<dyn Batch + '_>> {
             return self.put(tree, key, value);
         }
         self.stored.put_apart(tree, key, value)
-    }
-
-    fn put_copy(
-        &mut self,
-        tree: TreeId,
-        key: &[u8],
-        value: &[u8],
-        original: Original<'_>,
-    ) -> Result<()> {
-        if is_long(key) || is_long(original.key) {
-            return self.put_near(tree, key, value);
-        }
-        self.stored.put_copy(tree, key, value, original)
-    }
-
-    fn put_like(
-        &mut self,
-        tree: TreeId,
-        key: &[u8],
-        value: &[u8],
-        length: usize,
-        like: &[(TreeId, &[u8])],
-    ) -> Result<()> {
-        if is_long(key) || like.iter().any(|(_, key)| is_long(key)) {
-            return self.put(tree, key, value);
-        }
-        self.stored.put_like(tree, key, value, length, like)
     }
 
     fn put_encoded(

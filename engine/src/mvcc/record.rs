@@ -6,8 +6,8 @@
 //! live record ends with its value. Numbers are LEB128. The hash is that of the record
 //! and has 16 bytes.
 //!
-//! A record stores its hash if its key or value is long, or if it may become a delta. The next
-//! version can then be written without reading the value.
+//! A record stores its hash unless its value is very short. The next version can then be written
+//! without reading the value.
 //!
 //! `depth` counts the versions of the key since its history began, from 1. *Anchors* are
 //! skip pointers to older versions. The anchor of level `j` is the revision of the newest

@@ -114,7 +114,6 @@ pub struct Store {
     /// Whether the last write batch was begun but not committed. The next batch then renews the store's read
     /// snapshot, because an old one keeps space from being freed.
     is_unpublished: bool,
-    stores_deltas: bool,
 }
 
 impl Store {
@@ -131,7 +130,6 @@ impl Store {
         let state = MvccState::load(&*snapshot)?;
         let view = View::new(snapshot, state);
         Ok(Self {
-            stores_deltas: backend.value_stats().stores_deltas,
             backend,
             state,
             newest: Arc::new(ArcSwap::from_pointee(view)),
@@ -290,7 +288,6 @@ impl Store {
             max_bytes: u64::MAX,
             rules: EntryRules::newest(),
             as_etcd: false,
-            stores_deltas: self.stores_deltas,
             put_bytes: 0,
             counts: OperationCounts::default(),
         };

@@ -25,8 +25,6 @@ use super::txn::CompressedValue;
 use super::usage::{Usage, growth_of_put};
 use super::{DEAD, LATEST, UNDO_LOG};
 use crate::backend::{Batch, Encoding, Keep, Peek};
-use crate::compression::looks_random;
-use crate::tuning::MIN_DELTA_BYTES;
 
 /// Buffers that are reused for every write.
 #[derive(Default)]
@@ -220,7 +218,6 @@ pub(super) struct BatchWriter<'b> {
     /// be truncated ([`View::read_txn_as_etcd`](super::View::read_txn_as_etcd)). False in an embedded store,
     /// because its log cannot record when such a rule changed.
     pub(super) as_etcd: bool,
-    pub(super) stores_deltas: bool,
     /// Bytes of the keys and values that the batch has put.
     pub(super) put_bytes: u64,
     pub(super) counts: OperationCounts,
@@ -263,16 +260,6 @@ impl BatchWriter<'_> {
     /// Whether the next event is kept for watchers, which need the previous value.
     pub(super) fn is_watched(&self) -> bool {
         self.collector.as_ref().is_some_and(EventCollector::is_open)
-    }
-
-    /// Returns whether the engine may store `value` as a delta. Its leaf then holds the fields of the
-    /// record, so with the hash among them, a damaged value can be replaced. Up to cluster version 2,
-    /// replies depend on the lengths of records.
-    fn may_become_delta(&self, value: &[u8]) -> bool {
-        self.stores_deltas
-            && self.rules.limits_plain_replies
-            && value.len() >= MIN_DELTA_BYTES
-            && !looks_random(value)
     }
 
     /// Finishes the current command. Its changes, if any, become a revision. Returns the store's
@@ -405,7 +392,7 @@ impl BatchWriter<'_> {
         };
         let new = live.record(modified);
         let new_hash = live_hash(key, &new, hash_of_value);
-        let has_hash = stores_hash(key, length) || self.may_become_delta(live.value);
+        let has_hash = stores_hash(key, length, self.rules);
         live.hash = has_hash.then_some(new_hash);
         let Scratch { record, change, .. } = &mut *self.scratch;
         encode_version(key, modified, live, replaced.as_ref(), record)?;

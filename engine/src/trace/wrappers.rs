@@ -269,10 +269,6 @@ impl<T: Deref<Target: Read>, N: Notes> Read for Recorded<T, N> {
         });
         Ok(found)
     }
-
-    forward! { inner:
-        fn get_unverified(&self, tree: TreeId, key: &[u8]) -> Option<Vec<u8>>;
-    }
 }
 
 impl Snapshot for Recorded<Arc<dyn Snapshot>, SnapshotNotes> {

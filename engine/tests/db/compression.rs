@@ -300,7 +300,7 @@ fn earlier_releases_reject_the_log_once_a_db_has_stored_deltas() {
 
 /// Returns the value that revision `number` writes. It resembles those of the revisions around it.
 fn object(number: i64) -> Vec<u8> {
-    let mut text = Random::new(number as u64 / 7);
+    let mut text = Random::new(number as u64 / 30);
     let mut value = Vec::from_iter((0..3000).map(|_| text.below(16) as u8));
     value.extend(number.to_le_bytes());
     value
@@ -323,7 +323,7 @@ fn no_power_loss_separates_a_delta_from_its_base() {
         }
     }
     let stats = db.value_stats();
-    assert!(stats.deltas > 100 && stats.removed_bases > 5, "{stats:?}");
+    assert!(stats.deltas > 80 && stats.removed_bases > 5, "{stats:?}");
     drop(db);
     for prefix in acknowledged[0]..disk.op_count() {
         let db = super::db_with(&disk.crash(prefix, prefix as u64), with_deltas()).unwrap();
@@ -338,7 +338,7 @@ fn no_power_loss_separates_a_delta_from_its_base() {
 /// Returns a value that compresses to half, and resembles no value with another `seed`.
 fn unique(seed: u64, length: usize) -> Vec<u8> {
     let mut random = Random::new(seed);
-    Vec::from_iter((0..length).map(|_| random.below(16) as u8))
+    Vec::from_iter((0..length / 2).map(|_| random.below(16) as u8)).repeat(2)
 }
 
 #[test]
@@ -355,7 +355,7 @@ fn a_deletion_after_a_restart_does_not_compress_the_deleted_values_again() {
                 batch.put(key, value).unwrap();
             }
             db.write(&batch).unwrap();
-            let base_bytes = db.value_stats().base_bytes;
+            let stored_bytes = db.view().stored_bytes().unwrap();
             db.close().unwrap();
 
             let db = Db::open(&dir, options).unwrap();
@@ -365,11 +365,9 @@ fn a_deletion_after_a_restart_does_not_compress_the_deleted_values_again() {
                 std::thread::yield_now();
             }
             let stats = db.value_stats();
-            assert_eq!((stats.deltas, stats.base_bytes), (0, base_bytes));
-            db.vacuum().unwrap();
-            // The vacuum sweeps the bases. They survive only if the deleted values are still stored
-            // as deltas in the history.
-            assert!(db.value_stats().base_bytes == base_bytes && base_bytes > 0);
+            assert_eq!((stats.deltas, stats.packed_values), (0, 0));
+            let added = db.view().stored_bytes().unwrap() - stored_bytes;
+            assert!(added < 100 * keys.len() as u64, "{added}");
             let old = db.iter(.., revision);
             assert!(
                 old.map(|it| it.unwrap().value)
@@ -386,6 +384,9 @@ fn a_range_deletion_counts_the_delta_bases_of_its_values_as_dead_even_after_many
     let value = |key: u16| unique(key.into(), if key < 5000 { 8 } else { 2000 });
     let entries = (0..5050_u16).map(|key| (key.to_be_bytes(), value(key)));
     kv.load_sorted(entries).unwrap();
+    for key in 5000..5050_u16 {
+        kv.put(&key.to_be_bytes(), &value(key)).unwrap();
+    }
     kv.delete_range(..).unwrap();
     let stats = kv.value_stats();
     assert!(
@@ -402,7 +403,7 @@ fn a_kv_that_is_opened_only_briefly_does_not_accumulate_delta_bases() {
         let stats = kv.value_stats();
         assert!(stats.base_bytes < 2 << 20, "round {round}: {stats:?}");
         for key in 0..4 {
-            kv.put(&[key as u8], &unique(4 * round + key, 150_000))
+            kv.put(&[key as u8], &unique(round / 2 * 4 + key, 300_000))
                 .unwrap();
         }
         kv.close().unwrap();

@@ -69,13 +69,9 @@ fn find(disk: &SimDisk, wanted: &[u8]) -> u64 {
 }
 
 fn put_later(db: &Db) {
-    let before = db.value_stats();
     for number in 1..5 {
         db.put(&[number], &object(number)).unwrap();
     }
-    // They stay short, so that their replay fits on a disk that they have filled.
-    let deltas = db.value_stats().deltas - before.deltas;
-    assert_eq!(deltas, if before.stores_deltas { 4 } else { 0 });
 }
 
 fn assert_only_the_first_is_lost(disk: &SimDisk) {
@@ -108,7 +104,7 @@ fn values_written_after_a_scrub_or_a_check_has_found_damage_survive_a_restart() 
 fn values_written_after_a_read_has_found_a_damaged_delta_survive_a_restart() {
     let disk = SimDisk::new();
     let db = db_with(&disk, options(ENGINES[1], Duration::ZERO)).unwrap();
-    db.put(b"base", &object(0)).unwrap();
+    db.put(&[0], &object(0)).unwrap();
     db.put(&[0], &[&object(0)[..], &random_marker()].concat())
         .unwrap();
     disk.corrupt(
@@ -137,8 +133,8 @@ fn values_written_after_a_read_has_found_a_damaged_record_survive_a_restart() {
         let disk = SimDisk::new();
         let db = db_with(&disk, options(ENGINES[0], Duration::ZERO)).unwrap();
         db.put(&[0], &MARKER).unwrap();
-        let flags = offset_of(&db, &disk, &MARKER) - 6;
-        disk.corrupt(&tree(), flags, 0x40).unwrap();
+        let offset = offset_of(&db, &disk, &MARKER);
+        disk.corrupt(&tree(), offset, 0x40).unwrap();
         assert!(fails(&db) && fails(&db));
         assert_eq!(db.damage().places, 1);
         put_later(&db);

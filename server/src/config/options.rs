@@ -240,8 +240,8 @@ settings! {
     Clustering "strict-reconfig-check" = "true" => strict_reconfig_check: boolean,
         "Refuse membership changes that would lose the quorum.";
     Clustering "peer-compression" = "zstd",
-        "Compression of outgoing peer traffic: zstd or none. With zstd, message sizes reveal how\n\
-         similar values are, even over TLS.",
+        "Compression of the transactions that this member proposes and of the snapshots that it\n\
+         sends: zstd or none.",
         |config, text| config.peer_compression = word(text, &[("zstd", true), ("none", false)])?;
     Clustering "auto-heal" = "true" => auto_heal: boolean,
         "If this member's log or store is damaged, move the files aside and let the\n\

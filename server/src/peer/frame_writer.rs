@@ -14,7 +14,6 @@ use varve_protocol::peer::MessagesWriter;
 use varve_types::ClusterVersion;
 
 use super::TransportState;
-use super::compression::FramePacker;
 use super::handshake::PeerError;
 use crate::telemetry::metrics::{Peer, add};
 use crate::tuning::LINK_LONG_FRAME_BYTES;
@@ -30,7 +29,6 @@ pub(super) struct FrameWriter {
     /// The newest cluster version that the receiver supports.
     follows: ClusterVersion,
     stream: WriteHalf<Stream>,
-    packer: FramePacker,
     frame: Vec<u8>,
     /// The bytes that [`FrameWriter::try_write`] has left. TLS may hold a rest even if they are empty.
     unsent: Option<Vec<u8>>,
@@ -49,7 +47,6 @@ impl FrameWriter {
             peer: shared.metrics.peers.of(to),
             follows,
             stream,
-            packer: FramePacker::paced(),
             frame: Vec::new(),
             unsent: None,
         }
@@ -80,7 +77,7 @@ impl FrameWriter {
             return true;
         }
         let started = Instant::now();
-        let mut rest = self.shared.packed(&mut self.packer, &self.frame);
+        let mut rest = &self.frame[..];
         let length = rest.len();
         let write = async {
             self.stream.write_all_buf(&mut rest).await?;
@@ -110,17 +107,10 @@ impl FrameWriter {
         self.shared.check_follows(self.follows)?;
         let mut messages = messages.iter();
         while fill_frame(&mut messages, &mut self.frame) {
-            let packed = self.shared.packed(&mut self.packer, &self.frame);
-            let length = packed.len();
             let started = Instant::now();
-            self.stream.write_all(packed).await?;
+            self.stream.write_all(&self.frame).await?;
             self.stream.flush().await?;
-            self.count(length, started);
-            // Yield to the Raft replica explicitly. A frame that compresses well never fills the
-            // socket buffer, so its write does not yield.
-            if length < self.frame.len() && self.frame.len() >= FRAME_BYTES {
-                tokio::task::yield_now().await;
-            }
+            self.count(self.frame.len(), started);
         }
         self.frame.shrink_to(4 * FRAME_BYTES);
         Ok(())

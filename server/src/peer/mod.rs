@@ -73,8 +73,7 @@ pub(crate) struct TransportState {
     snapshot_pace: SendPace,
     /// The Raft election timeout (`--election-timeout`).
     election_timeout: Duration,
-    /// Whether this member compresses outgoing frames, once the cluster version allows it
-    /// (`--peer-compression`).
+    /// Whether this member compresses the snapshots that it sends (`--peer-compression`).
     may_compress: bool,
     /// Peer URLs of connecting members that are not in the membership yet.
     newcomers: Mutex<HashMap<u64, Vec<String>>>,

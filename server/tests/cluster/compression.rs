@@ -1,4 +1,4 @@
-//! Tests that similar values are compressed in stores, logs, peer connections and snapshots.
+//! Tests that values are compressed in stores, logs and snapshots, and that links reveal no likeness.
 
 use std::fs;
 
@@ -16,8 +16,7 @@ const VALUE_BYTES: usize = 4000;
 const PUT_BYTES: f64 = (VALUES * VALUE_BYTES) as f64;
 const SAVED_IN_LOG: &str = "varve_wal_saved_bytes_total";
 
-/// Creates and updates objects as Kubernetes does. They compress to a third individually, and far
-/// better together.
+/// Creates and updates objects as Kubernetes does. They compress to about half individually.
 async fn put_objects(client: &Client, mut seed: u64) {
     let words = (0..VALUE_BYTES / 16)
         .map(|_| format!("\"phase\": \"{:04x}\",", random::next(&mut seed) as u16));
@@ -91,14 +90,13 @@ fn snapshot_of(cluster: &Cluster, name: &str) -> (u8, f64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn similar_values_are_compressed_in_store_wal_snapshot_and_transit_and_survive_a_crash() {
+async fn updates_are_compressed_in_store_wal_snapshot_and_transit_and_survive_a_crash() {
     let mut cluster = Cluster::start(3, &[]);
-    assert!(cost_of_links(&cluster, 1).await < 0.5);
-    let saved = |member: &Member| member.metric("varve_peer_saved_bytes_total");
-    assert!(cluster.members.iter().map(saved).sum::<f64>() > 0.4 * PUT_BYTES);
+    assert!(cost_of_links(&cluster, 1).await < 1.0);
     for member in &cluster.members {
-        assert_eq!(member.metric("varve_store_deltas_total"), VALUES as f64);
-        assert!(member.metric("varve_store_stored_bytes") < PUT_BYTES / 10.0);
+        assert_eq!(member.metric("varve_store_packed_values_total"), 50.0);
+        assert_eq!(member.metric("varve_store_deltas_total"), 150.0);
+        assert!(member.metric("varve_store_stored_bytes") < PUT_BYTES / 5.0);
         assert!(member.metric("varve_quota_used_bytes") > PUT_BYTES);
         assert!(member.metric(SAVED_IN_LOG) > 0.5 * PUT_BYTES);
     }
@@ -116,6 +114,29 @@ async fn similar_values_are_compressed_in_store_wal_snapshot_and_transit_and_sur
         check.contains("are bases") && check.contains("no damage"),
         "{check}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn neither_a_link_nor_a_store_carries_fewer_bytes_for_a_value_that_another_key_has() {
+    let cluster = Cluster::start(3, &[]);
+    let leader = &cluster.members[cluster.leader().await];
+    let client = leader.client();
+    let mut seed = 7;
+    let secret = (0..250).map(|_| format!("{:016x}", random::next(&mut seed)));
+    let secret = String::from_iter(secret);
+    let mut stored = Vec::new();
+    for number in 10..30 {
+        let sent_before = sent_bytes(leader);
+        let stored_before = leader.metric("varve_store_stored_bytes");
+        let key = format!("guess{number}");
+        let put = PutRequest::new(key.as_bytes(), secret.as_bytes());
+        client.put(put).await.unwrap();
+        cluster.assert_same_state().await;
+        assert!(sent_bytes(leader) - sent_before >= 2.0 * secret.len() as f64);
+        stored.push(leader.metric("varve_store_stored_bytes") - stored_before);
+    }
+    let least = secret.len() as f64 / 2.0;
+    assert!(stored.iter().all(|it| *it > least), "{stored:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -191,14 +191,14 @@ fn a_store_uses_no_older_base_after_a_scrub_of_its_entries_has_found_damage() {
     let engine = Arc::new(Memory::new());
     let mut process = Process::start(&filled_disk());
     process.store = compressed::wrap_with_deltas(engine.clone()).unwrap();
-    put(&*process.store, 1, b"old", &value(0));
-    put(&*engine, 7, b"d\0\0\0\0\0\0\0\x01", b"not the first base");
+    (0..2).for_each(|_| put(&*process.store, 1, b"key", &value(0)));
+    put(&*engine, 7, b"f\0\0\0\0\0\0\0\x01", b"not the first base");
     process.finish_pass();
     assert_eq!(process.damaged_places(), 1);
-    put(&*process.store, 1, b"new", &value(0));
+    put(&*process.store, 1, b"key", &value(0));
     let reopened = compressed::wrap_with_deltas(engine).unwrap();
     let snapshot = reopened.snapshot().unwrap();
-    assert_eq!(snapshot.get(TreeId(1), b"new").unwrap().unwrap(), value(0));
+    assert_eq!(snapshot.get(TreeId(1), b"key").unwrap().unwrap(), value(0));
 }
 
 #[test]

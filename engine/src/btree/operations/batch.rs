@@ -279,10 +279,6 @@ impl Read for WriteBatch<'_> {
         self.check_broken()?;
         sums::within(self.pages.view(), root_of(&self.state.roots, tree)?, bounds)
     }
-
-    fn get_unverified(&self, tree: TreeId, key: &[u8]) -> Option<Vec<u8>> {
-        self.pages.view().unverified(self.find(tree, key).ok()??)
-    }
 }
 
 impl Batch for WriteBatch<'_> {

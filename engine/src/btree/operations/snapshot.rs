@@ -82,11 +82,6 @@ impl Read for BtreeSnapshot {
         let (view, root) = self.tree(tree)?;
         sums::within(view, root, bounds)
     }
-
-    fn get_unverified(&self, tree: TreeId, key: &[u8]) -> Option<Vec<u8>> {
-        let (view, root) = self.tree(tree).ok()?;
-        view.unverified(read::find(view, root, key).ok()??)
-    }
 }
 
 impl Snapshot for BtreeSnapshot {

@@ -5,43 +5,66 @@
 //! | below 128, or no byte at all | the value itself |
 //! | 128 | the length of the value, then an LZ4 block of it |
 //! | 129 | the value itself follows; its first byte is 128 or more |
-//! | 130 | a length `n` (u16), `n` bytes of the value, then the stored form of the rest |
-//! | 131 | the length of the value, the id of a base, a checksum (u32), then a [`delta`] from that base |
+//! | 130 | a length `n` (u16), a *head* of `n` bytes of the value, then the stored form of the rest |
+//! | 131 | a delta from a [shared base](super::shared_bases) |
+//! | 132, 133 | a *packed* value: its length, its id as a base, then an LZ4 block (132) or a zstd frame (133) |
+//! | 134 | the length of the value, the id and the length of a base, then a [`delta`] from that base |
+//! | 135 | the same, in the version whose bytes have become the base |
 //!
-//! Numbers without a width are LEB128. The checksum is the crc32c of the base, continued over the delta. So a
-//! wrong base is noticed like a damaged delta.
+//! Numbers without a width are LEB128.
 //!
 //! Invariant: the compressed part of a stored value decodes to at most [`MAX_PLAIN_BYTES`].
 
-use super::bases::{Base, BaseHeader, BaseId};
-use super::{MAX_PLAIN_BYTES, MIN_PLAIN_BYTES};
-use crate::compression::delta;
+use super::bases::BaseId;
+use super::shared_bases::SharedDelta;
+use super::{MAX_PLAIN_BYTES, MAX_RATIO, MIN_PLAIN_BYTES};
+use crate::compression::{delta, frame};
+use crate::tuning::MIN_ZSTD_BYTES;
 use crate::varint;
 
 const LZ4: u8 = 128;
 pub(super) const ESCAPED: u8 = 129;
 const HEADED: u8 = 130;
-const DELTA: u8 = 131;
+const SHARED_DELTA: u8 = 131;
+const PACKED_BLOCK: u8 = 132;
+const PACKED_FRAME: u8 = 133;
+const DELTA: u8 = 134;
+const BASE_VERSION: u8 = 135;
 
 /// Maximum size in bytes of the LEB128 length field of a compressed value: enough for [`MAX_PLAIN_BYTES`].
 /// A longer field means corruption.
 const MAX_LENGTH_BYTES: usize = MAX_PLAIN_BYTES.ilog2() as usize / 7 + 1;
-/// A value is stored as an LZ4 block only if that saves at least its length divided by this.
+/// A value is compressed alone only if that saves at least its length divided by this.
 const MIN_SAVED_DIVISOR: usize = 8;
 
-/// A stored value without its heads, which are the uncompressed prefixes that form 130 adds.
+/// A stored value without its heads.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Body<'s> {
     Plain(&'s [u8]),
     Lz4 { length: usize, block: &'s [u8] },
+    Packed(Packed<'s>),
     Delta(Delta<'s>),
+    Shared(SharedDelta<'s>),
 }
 
+/// A value that is compressed alone.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Packed<'s> {
+    pub(super) length: usize,
+    /// The id under which the value is cached, and may become a base.
+    pub(super) id: BaseId,
+    pub(super) is_frame: bool,
+    pub(super) bytes: &'s [u8],
+}
+
+/// A value that is stored as its difference from an earlier version of its key.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Delta<'s> {
     pub(super) length: usize,
     pub(super) base: BaseId,
-    checksum: u32,
+    pub(super) base_length: usize,
+    /// Whether this is the version that the base holds.
+    pub(super) is_base: bool,
     pub(super) bytes: &'s [u8],
 }
 
@@ -50,41 +73,53 @@ pub(super) fn is_encoded(stored: &[u8]) -> bool {
     matches!(stored.first(), Some(LZ4..))
 }
 
-/// Passes each uncompressed prefix (head) of a stored value to `visit`, and returns the remaining
-/// body. `stored` may be truncated. Returns `None` if it is invalid or too short.
-pub(super) fn parse(mut stored: &[u8], mut visit: impl FnMut(&[u8])) -> Option<Body<'_>> {
+/// Passes each head of a stored value to `visit`, and returns the stored form of the rest.
+pub(super) fn skip_heads<'s>(
+    mut stored: &'s [u8],
+    mut visit: impl FnMut(&'s [u8]),
+) -> Option<&'s [u8]> {
     while let [HEADED, rest @ ..] = stored {
         let (length, rest) = rest.split_first_chunk()?;
         let (head, rest) = rest.split_at_checked(u16::from_le_bytes(*length).into())?;
         visit(head);
         stored = rest;
     }
-    match stored {
-        [] | [..LZ4, ..] => Some(Body::Plain(stored)),
+    Some(stored)
+}
+
+/// Passes each head of a stored value to `visit`, and returns the remaining body. `stored` may be
+/// truncated. Returns `None` if it is invalid or too short.
+pub(super) fn parse<'s>(stored: &'s [u8], visit: impl FnMut(&'s [u8])) -> Option<Body<'s>> {
+    match skip_heads(stored, visit)? {
+        value @ ([] | [..LZ4, ..]) => Some(Body::Plain(value)),
         [ESCAPED, value @ ..] => Some(Body::Plain(value)),
         [LZ4, rest @ ..] => {
             let (length, block) = split_length(rest)?;
             (length >= MIN_PLAIN_BYTES).then_some(Body::Lz4 { length, block })
         }
-        [DELTA, rest @ ..] => {
-            let (length, mut rest) = split_length(rest)?;
-            let base = varint::take(&mut rest)?;
-            let (checksum, bytes) = rest.split_first_chunk()?;
-            Some(Body::Delta(Delta {
+        [SHARED_DELTA, rest @ ..] => SharedDelta::parse(rest).map(Body::Shared),
+        [form @ (PACKED_BLOCK | PACKED_FRAME), rest @ ..] => {
+            let (length, mut bytes) = split_length(rest)?;
+            let id = varint::take(&mut bytes)?;
+            Some(Body::Packed(Packed {
                 length,
-                base,
-                checksum: u32::from_le_bytes(*checksum),
+                id,
+                is_frame: *form == PACKED_FRAME,
                 bytes,
             }))
         }
-        _ => None,
-    }
-}
-
-/// Returns a stored value if it is a delta without a head.
-pub(super) fn delta_without_head(stored: &[u8]) -> Option<Delta<'_>> {
-    match (stored.first(), parse(stored, |_| ())) {
-        (Some(&DELTA), Some(Body::Delta(delta))) => Some(delta),
+        [form @ (DELTA | BASE_VERSION), rest @ ..] => {
+            let (length, mut rest) = split_length(rest)?;
+            let base = varint::take(&mut rest)?;
+            let (base_length, bytes) = split_length(rest)?;
+            Some(Body::Delta(Delta {
+                length,
+                base,
+                base_length,
+                is_base: *form == BASE_VERSION,
+                bytes,
+            }))
+        }
         _ => None,
     }
 }
@@ -104,6 +139,10 @@ pub(super) fn headed(head: &[u8]) -> Option<Vec<u8>> {
     Some([&[HEADED][..], &length.to_le_bytes(), head].concat())
 }
 
+fn has_paid(length: usize, stored: usize) -> bool {
+    stored <= length - length / MIN_SAVED_DIVISOR
+}
+
 /// Returns `prefix` followed by the LZ4 form of `value`, or `None` if `value` is too short, is
 /// too long, or compresses too little.
 pub(super) fn lz4(prefix: &[u8], value: &[u8]) -> Option<Vec<u8>> {
@@ -113,11 +152,19 @@ pub(super) fn lz4(prefix: &[u8], value: &[u8]) -> Option<Vec<u8>> {
     }
     let mut out = [prefix, &[LZ4]].concat();
     varint::put(&mut out, length as u64);
+    append_lz4(value, &mut out)?;
+    has_paid(length, out.len()).then_some(out)
+}
+
+fn append_lz4(value: &[u8], out: &mut Vec<u8>) -> Option<()> {
     let start = out.len();
-    out.resize(start + lz4_flex::block::get_maximum_output_size(length), 0);
+    out.resize(
+        start + lz4_flex::block::get_maximum_output_size(value.len()),
+        0,
+    );
     let written = lz4_flex::block::compress_into(value, &mut out[start..]).ok()?;
     out.truncate(start + written);
-    (out.len() <= length - length / MIN_SAVED_DIVISOR).then_some(out)
+    Some(())
 }
 
 /// Decompresses an LZ4 block of a value of `length` bytes, and appends the value to `out`.
@@ -128,31 +175,60 @@ pub(super) fn unpack_lz4(block: &[u8], length: usize, out: &mut Vec<u8>) -> Opti
     (written == length).then_some(())
 }
 
-/// Returns `prefix` followed by the stored form of `delta`, which turns `base` into a value of
-/// `length` bytes.
-pub(super) fn of_delta(prefix: &[u8], length: usize, base: &BaseHeader, delta: &[u8]) -> Vec<u8> {
-    let most_before = 1 + MAX_LENGTH_BYTES + 10 + size_of::<u32>();
-    let mut out = Vec::with_capacity(prefix.len() + most_before + delta.len());
-    out.extend_from_slice(prefix);
-    out.push(DELTA);
+/// Returns `prefix` followed by the packed form of `value`, or `None` if it compresses too little.
+/// `known` is a zstd frame of `value`, if the caller has one.
+pub(super) fn pack(
+    prefix: &[u8],
+    value: &[u8],
+    id: BaseId,
+    known: Option<&[u8]>,
+) -> Option<Vec<u8>> {
+    let length = value.len();
+    let made = (known.is_none() && length >= MIN_ZSTD_BYTES).then(|| frame::pack(value));
+    // LZ4 cannot exceed the ratio.
+    let frame = (known.or(made.as_ref().and_then(Option::as_deref)))
+        .filter(|frame| length <= frame.len() * MAX_RATIO);
+    let mut out = prefix.to_vec();
+    out.push(frame.map_or(PACKED_BLOCK, |_| PACKED_FRAME));
     varint::put(&mut out, length as u64);
-    varint::put(&mut out, base.id);
-    out.extend_from_slice(&crc32c::crc32c_append(base.checksum, delta).to_le_bytes());
-    out.extend_from_slice(delta);
-    out
+    varint::put(&mut out, id);
+    match frame {
+        Some(frame) => out.extend_from_slice(frame),
+        None => append_lz4(value, &mut out)?,
+    }
+    has_paid(length, out.len() - prefix.len()).then_some(out)
+}
+
+impl Packed<'_> {
+    /// Appends the value. Returns `None` if the compressed bytes are invalid.
+    pub(super) fn unpack(&self, out: &mut Vec<u8>) -> Option<()> {
+        if !self.is_frame {
+            return unpack_lz4(self.bytes, self.length, out);
+        }
+        let end = out.len() + self.length;
+        frame::unpack(self.bytes, self.length, out).filter(|()| out.len() == end)
+    }
 }
 
 impl Delta<'_> {
-    /// Returns false if the delta is damaged, or was made for another base.
-    pub(super) fn is_intact(&self, base: &BaseHeader) -> bool {
-        crc32c::crc32c_append(base.checksum, self.bytes) == self.checksum
+    /// Returns `prefix` followed by the stored form of this delta.
+    pub(super) fn encode(&self, prefix: &[u8]) -> Vec<u8> {
+        let most_before = 1 + 2 * MAX_LENGTH_BYTES + 10;
+        let mut out = Vec::with_capacity(prefix.len() + most_before + self.bytes.len());
+        out.extend_from_slice(prefix);
+        out.push(if self.is_base { BASE_VERSION } else { DELTA });
+        varint::put(&mut out, self.length as u64);
+        varint::put(&mut out, self.base);
+        varint::put(&mut out, self.base_length as u64);
+        out.extend_from_slice(self.bytes);
+        out
     }
 
-    /// Appends the value. Fails unless the delta is intact.
-    pub(super) fn apply(&self, base: &Base, out: &mut Vec<u8>) -> Option<()> {
-        if !self.is_intact(&base.header) {
+    /// Appends the value. Returns `None` if the delta is invalid, or was made for another base.
+    pub(super) fn apply(&self, base: &[u8], out: &mut Vec<u8>) -> Option<()> {
+        if base.len() != self.base_length {
             return None;
         }
-        delta::apply(&base.bytes, self.bytes, self.length, out)
+        delta::apply(base, self.bytes, self.length, out)
     }
 }

@@ -2,55 +2,76 @@
 
 use std::sync::Arc;
 
-use super::bases::{self, BaseHeader};
-use super::{MAX_PLAIN_BYTES, OWN_TREE, PEEKED_BYTES, form, ledger, wrap_with_deltas};
+use super::form::{self, Delta};
+use super::shared_bases::samples;
+use super::{MAX_PLAIN_BYTES, OWN_TREE, bases, ledger, wrap_with_deltas};
 use crate::backend::{Applied, Backend, Result, TreeId};
 use crate::compression::{delta, frame};
 use crate::engines::memory::Memory;
 
 const TREE: TreeId = TreeId(1);
-/// Number of entries in the sample store: three values and their bases. The first byte of a fuzz
-/// input selects one entry.
-pub(super) const PLACES: usize = 6;
+/// Number of values in the sample store. The first [`SHARED`] have shared bases.
+pub(super) const VALUES: usize = 6;
+pub(super) const SHARED: usize = 3;
+/// Number of entries in the sample store: the values, and the bases of all but the last. The first
+/// byte of a fuzz input selects one entry.
+pub(super) const PLACES: usize = 2 * VALUES - 1;
 
 /// Returns the values of the sample store.
-pub(super) fn values() -> [Vec<u8>; 3] {
+pub(super) fn values() -> [Vec<u8>; VALUES] {
     let lines = |count: u32, step| {
-        (0..count).flat_map(move |it| format!("line {}\n", it * step).into_bytes())
+        Vec::from_iter((0..count).flat_map(|it| format!("line {}\n", it * step).into_bytes()))
     };
-    let first = Vec::from_iter(lines(60, 1));
-    let second = [&first[..], &Vec::from_iter(lines(20, 7919))].concat();
-    [first, second, Vec::from_iter(lines(30, 3))]
+    let first = lines(60, 1);
+    let second = [&first[..], &lines(20, 7919)].concat();
+    let others = [3, 5, 7, 11].map(|step| lines(50, step));
+    let [third, fourth, fifth, sixth] = others;
+    [first, second, third, fourth, fifth, sixth]
 }
 
 pub(super) fn place(number: usize) -> (TreeId, Vec<u8>) {
-    match number % PLACES {
-        number @ 0..3 => (TREE, vec![number as u8]),
-        number => (OWN_TREE, bases::key_of(number as u64 - 2).to_vec()),
+    let number = number % PLACES;
+    match number.checked_sub(VALUES) {
+        None => (TREE, vec![number as u8]),
+        Some(value @ ..SHARED) => (OWN_TREE, samples::key(value as u64 + 1, false).to_vec()),
+        Some(value) => (OWN_TREE, bases::key_of(value as u64 + 1).to_vec()),
     }
 }
 
-/// Returns an engine with a base of each form: a frame, a delta from that base, and a plain value.
+/// Returns an engine with each form of a value and of a base.
 pub(super) fn sample() -> Result<Arc<dyn Backend>> {
     let values = values();
-    let packed = |bytes: &[u8]| frame::pack(bytes).unwrap_or_default();
-    let first = BaseHeader::encode(1, &values[0], &packed(&values[0]));
-    let change = delta::diff(&values[0], &values[1], 0, usize::MAX).unwrap_or_default();
-    let mut child = BaseHeader::encode(2, &values[1], &packed(&change));
-    child.1[0] = 1; // the id of its parent
-    let mut plain = BaseHeader::encode_plain(3, &values[2]);
-    plain.1.extend_from_slice(&values[2]);
+    let shared = |index: usize| samples::value(&values[index], index as u64 + 1, &values[index]);
+    let as_delta = |index: usize| {
+        let length = values[index].len();
+        let delta = Delta {
+            length,
+            base: index as u64 + 1,
+            base_length: length,
+            is_base: index.is_multiple_of(2),
+            bytes: &delta::of_range(0..length),
+        };
+        delta.encode(&[])
+    };
+    let frame = frame::pack(&values[5]);
+    let stored = [
+        shared(0),
+        shared(1),
+        shared(2),
+        as_delta(3),
+        as_delta(4),
+        form::pack(&[], &values[5], 6, frame.as_deref()).unwrap_or_default(),
+        samples::base(&values[0], false, None),
+        samples::base(&values[1], false, Some((1, &values[0]))),
+        samples::base(&values[2], true, None),
+        form::pack(&[], &values[3], 4, None).unwrap_or_default(),
+        values[4].clone(),
+    ];
     let engine = Arc::new(Memory::new());
     let mut batch = engine.begin()?;
     batch.put(OWN_TREE, ledger::KEY, &[])?;
-    for ((key, value), (base, stored)) in (0..).zip(&values).zip([first, child, plain]) {
-        let delta = delta::from_end(value, 0, PEEKED_BYTES);
-        batch.put(
-            TREE,
-            &[key],
-            &form::of_delta(&[], value.len(), &base, &delta),
-        )?;
-        batch.put(OWN_TREE, &bases::key_of(base.id), &stored)?;
+    for ((tree, key), stored) in (0..PLACES).map(place).zip(stored) {
+        batch.put(tree, &key, &stored)?;
     }
     batch.publish(Applied::default())?;
     Ok(engine)
@@ -77,7 +98,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
 ///
 /// # Panics
 ///
-/// If a value exceeds the size limit, or a changed base gives a wrong value.
+/// If a value exceeds the size limit, or the change reaches another key's value.
 pub fn read_values(data: &[u8]) -> bool {
     let Some((number, bytes)) = data.split_first() else {
         return false;
@@ -98,7 +119,10 @@ pub fn read_values(data: &[u8]) -> bool {
             continue;
         };
         assert!(value.len() <= MAX_PLAIN_BYTES + bytes.len());
-        assert!(*value == expected || key == [number]);
+        // Only a shared base has a checksum of its own. The engine's covers the others.
+        assert!(
+            *value == expected || key == [number] || key == bases::key_of(u64::from(number) + 1)
+        );
         let peeked = peeked.ok().flatten().expect("the beginning of a value");
         assert!(peeked.length == value.len() && value.starts_with(&peeked.bytes));
     }

@@ -3,10 +3,10 @@
 //! The layers above give and get plain values. So state hashes, the quota, snapshots and replies do not depend on
 //! the setting of a member. There are two methods:
 //!
-//! - *Deltas* ([`wrap_with_deltas`]). Real values resemble their former versions, and other values
-//!   of their kind. A value is stored as its difference from a *base*, which many values share. A
-//!   read copies some byte ranges of a cached base. A base is compressed with zstd, and is removed
-//!   once no value needs it.
+//! - *Deltas* ([`wrap_with_deltas`]). A new key's value is *packed*: compressed alone. Real values
+//!   resemble their former versions, so an update is stored as its difference from a *base*, which
+//!   is an earlier version of the same key. A read copies some byte ranges of a cached base. A base
+//!   is removed once no value needs it.
 //! - [LZ4](Compression::Lz4), for each long value alone.
 //!
 //! | module | subject |
@@ -14,10 +14,9 @@
 //! | `form` | the bytes of a stored value |
 //! | `bases` | the bytes of a base, and the cache |
 //! | `header` | the part of a stored value that stays in its leaf |
-//! | `encoder`, `similarity` | choose the base of a value |
-//! | `composition` | stores an update that came as a delta |
-//! | `sweep`, `ledger` | remove the bases that no value needs |
+//! | `sweep`, `ledger` | remove the bases that no value needs, and those of removed versions |
 //! | `read`, `write` | a snapshot and a batch behind this layer |
+//! | `shared_bases` | reads the deltas of earlier releases |
 //!
 //! A store that was written without this layer is read unchanged: the revisioned store begins no
 //! value with 128 or more, except its numbers in trees 4 and 6, which have 8 bytes. Trees 0 and 7 are never
@@ -29,23 +28,21 @@
 //! created do not begin with it, so they need no conversion.
 //!
 //! Invariants:
-//! 1. A state has the base of each of its values, and all ancestors of that base.
-//! 2. No value is more than 256 times as long as its stored form.
-//! 3. Damaged bytes in a base or a delta give an error, never a wrong value.
-//! 4. After any finding of damage, no new value depends on an older base. Its cached copy may be the
-//!    only intact one, and the place of the damage does not tell which bases it has hit.
-//! 5. A base that serves more than 2 keys is stored twice. From 32 keys on, the two share no page.
+//! 1. A state has the base of each of its values.
+//! 2. No live value is more than 256 times as long as its stored form.
+//! 3. The stored form of a value depends on no other key.
+//! 4. After a vacuum of all free space, each base is a version that the store still has.
+//! 5. After any finding of damage, no new value depends on an older one. The cache may hold the only
+//!    intact copy, and the place of the damage does not tell which bases it has hit.
 
 mod bases;
-mod composition;
-mod encoder;
 mod form;
 #[doc(hidden)]
 pub mod fuzz;
 mod header;
 mod ledger;
 mod read;
-mod similarity;
+mod shared_bases;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -59,13 +56,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::backend::names::BTREE;
 use crate::backend::{
     Applied, Backend, BackendError, Batch, Bounds, CheckReport, CheckpointReason, Damage,
-    DamageLog, Direction, Headers, MAX_TREES, Read, Result, ScrubStep, Settings, Snapshot, Stats,
-    Sums, TreeId, VacuumExtent, ValueStats,
+    DamageLog, Direction, MAX_TREES, Read, Result, ScrubStep, Settings, Snapshot, Stats, Sums,
+    TreeId, VacuumExtent, ValueStats,
 };
 use crate::forward::forward;
 use crate::threads::{Mutex, lock};
 use crate::tuning::{BASE_CACHE_BYTES, SCRUB_BASE_CACHE_BYTES};
-use bases::{Base, BaseCache, BaseId};
+use bases::BaseCache;
 use ledger::Ledger;
 use read::Compressed;
 use write::{CompressedBatch, Writer};
@@ -90,12 +87,9 @@ pub(crate) const MAX_PLAIN_BYTES: usize = 8 << 20;
 /// Upper bound of a value's length divided by its stored bytes. It lets the stored size of a key
 /// range bound the size of a reply.
 pub(crate) const MAX_RATIO: usize = 256;
-/// Minimum number of bytes that a peek returns in a revisioned store. They hold the revisions of a
-/// record, so its delta stores them as a literal. A compare or a list of keys then needs no base.
+/// Minimum number of bytes that a peek returns in a revisioned store, unless the form of the value
+/// marks the fields of its record. They hold its revisions.
 const PEEKED_BYTES: usize = 40;
-/// The bytes of a record that stay in its leaf. They include its hash, which lets a write replace it
-/// unread.
-const LONG_PEEKED_BYTES: usize = 64;
 
 const NAME: &str = "compression";
 
@@ -171,8 +165,8 @@ pub fn wrap_with_deltas(backend: Arc<dyn Backend>) -> Result<Arc<dyn Backend>> {
     wrap_as(backend, Method::Delta, None)
 }
 
-/// Like [`wrap_with_deltas`], but a batch that [prefers speed](Batch::prefer_speed) searches no base,
-/// and stores a value plain unless its delta or its frame is at hand.
+/// Like [`wrap_with_deltas`], but a batch that [prefers speed](Batch::prefer_speed) stores a value
+/// plain unless its delta or its frame is at hand.
 ///
 /// # Errors
 ///
@@ -302,21 +296,6 @@ impl Codec {
         self.tag.map_or(PEEKED_BYTES, |_| 0)
     }
 
-    /// Returns how many leading bytes of a value of `length` bytes its delta must store as a
-    /// literal.
-    fn least_head_bytes(&self, length: usize) -> usize {
-        length.div_ceil(MAX_RATIO).max(self.peeked_bytes())
-    }
-
-    /// Returns the length of the first literal for a value whose record header has an unknown length.
-    fn head_bytes(&self, length: usize) -> usize {
-        let least = self.least_head_bytes(length);
-        if self.tag.is_some() {
-            return least;
-        }
-        least.max(LONG_PEEKED_BYTES)
-    }
-
     /// Returns whether `tree` holds the newest values of the user's keys.
     fn is_live(&self, tree: TreeId) -> bool {
         self.tag.is_some() || tree == LIVE_TREE
@@ -352,8 +331,8 @@ struct Counters {
     composed_deltas: AtomicU64,
     adopted_frames: AtomicU64,
     promoted_values: AtomicU64,
-    copied_forms: AtomicU64,
-    copied_bases: AtomicU64,
+    packed_values: AtomicU64,
+    rebased_values: AtomicU64,
     removed_bases: AtomicU64,
 }
 
@@ -366,12 +345,6 @@ impl Layer {
             damage: DamageLog::default(),
             suspicions: AtomicU64::new(0),
         })
-    }
-
-    /// Returns a base that a value in `read` refers to. Fails if it is missing or damaged.
-    fn base(&self, read: &(impl Read + ?Sized), id: BaseId) -> Result<Base> {
-        self.cache
-            .get(read, id, &|error| self.note_if_damage(error))
     }
 
     fn note_if_damage(&self, error: &BackendError) {
@@ -387,18 +360,15 @@ struct Sweeps {
     /// Whether a new sweep is requested. A running sweep does not satisfy the request, because it
     /// may miss recent deletions.
     is_requested: bool,
-    /// Whether the engine's vacuum of all free space is to follow the requested sweep.
+    /// Whether the requested sweep is to erase, and the engine's vacuum of all free space to follow it.
     then_vacuum: bool,
     is_running: bool,
-    /// Whether a sweep has begun since the store was opened.
-    has_begun: bool,
 }
 
 /// An engine whose users see only plain values.
 struct Engine {
     inner: Arc<dyn Backend>,
     layer: Arc<Layer>,
-    headers: Arc<dyn Headers>,
     /// Whether the store may have encoded values. Set before the first state with a ledger is
     /// published.
     is_marked: AtomicBool,
@@ -415,7 +385,6 @@ impl Engine {
             is_marked: is_marked(&*inner.snapshot()?)?.into(),
             inner,
             layer: Layer::new(codec, BASE_CACHE_BYTES),
-            headers: Arc::new(codec),
             writer: Mutex::default(),
             sweeps: Mutex::default(),
             may_hurry: false,
@@ -452,13 +421,7 @@ impl Engine {
         let ledger = self.ledger();
         let may_free = ledger.base_bytes().min(ledger.dropped_bytes) > 0;
         let used_bytes = || self.inner.stats().used_bytes;
-        let lacks_headers = !ledger.has_plain_sums
-            && ledger.base_bytes() > 0
-            && self.layer.codec.method != Method::Lz4
-            && self.inner.name() == BTREE;
-        lacks_headers && !lock(&self.sweeps).has_begun
-            || may_free
-                && (self.inner.lacks_room() || sweep::is_due(&ledger, used_bytes(), is_idle))
+        may_free && (self.inner.lacks_room() || sweep::is_due(&ledger, used_bytes(), is_idle))
     }
 }
 
@@ -510,8 +473,8 @@ impl Backend for Engine {
             composed_deltas: counters.composed_deltas.load(Ordering::Relaxed),
             adopted_frames: counters.adopted_frames.load(Ordering::Relaxed),
             promoted_values: counters.promoted_values.load(Ordering::Relaxed),
-            copied_forms: counters.copied_forms.load(Ordering::Relaxed),
-            copied_bases: counters.copied_bases.load(Ordering::Relaxed),
+            packed_values: counters.packed_values.load(Ordering::Relaxed),
+            rebased_values: counters.rebased_values.load(Ordering::Relaxed),
             removed_bases: counters.removed_bases.load(Ordering::Relaxed),
             ..self.inner.value_stats()
         }

@@ -5,7 +5,7 @@ use std::ops::{ControlFlow, Deref};
 use std::sync::Arc;
 
 use super::bases::{self, BaseId};
-use super::form::{self, Body, Delta};
+use super::form::{self, Body};
 use super::{Codec, Layer, OWN_TREE, Tag, bounds_of_values, corrupt};
 use crate::backend::{
     Applied, BackendError, Bounds, Direction, MAX_TREES, Peek, PeekVisitor, Read, Result, Snapshot,
@@ -31,6 +31,54 @@ enum Glimpse<'s> {
     Encoded(Body<'s>, usize),
     /// The peeked bytes are too few to show the encoding, or are invalid.
     Unclear,
+}
+
+/// The way in which a value is stored. Lengths are those of plain bytes, without heads.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Shape {
+    AsItIs {
+        length: usize,
+    },
+    Packed {
+        id: BaseId,
+        length: usize,
+    },
+    Delta {
+        length: usize,
+        base: BaseId,
+        base_length: usize,
+        is_base: bool,
+    },
+    Shared {
+        length: usize,
+    },
+    /// Encoded in a way that neither has a base nor makes one.
+    Other {
+        length: usize,
+    },
+}
+
+impl Shape {
+    pub(super) fn is_encoded(self) -> bool {
+        !matches!(self, Self::AsItIs { .. })
+    }
+
+    pub(super) fn length(self) -> usize {
+        let (Self::AsItIs { length }
+        | Self::Packed { length, .. }
+        | Self::Delta { length, .. }
+        | Self::Shared { length }
+        | Self::Other { length }) = self;
+        length
+    }
+
+    /// Returns the length of a value that has a base, and 0 for any other.
+    pub(super) fn delta_length(self) -> usize {
+        match self {
+            Self::Delta { length, .. } | Self::Shared { length } => length,
+            _ => 0,
+        }
+    }
 }
 
 fn name_of(tree: TreeId, key: &[u8]) -> String {
@@ -59,46 +107,14 @@ impl<T: Deref<Target: Read>> Compressed<T> {
                 Some(())
             }
             Some(Body::Lz4 { length, block }) => form::unpack_lz4(block, length, out),
+            Some(Body::Packed(packed)) => self.layer.append_packed(&packed, out),
             Some(Body::Delta(delta)) => {
-                let base = self.layer.base(&*self.inner, delta.base)?;
-                delta.apply(&base, out)
+                delta.apply(&self.layer.base_of_delta(&*self.inner, delta.base)?, out)
             }
+            Some(Body::Shared(delta)) => delta.apply(&self.layer, &*self.inner, out)?,
             None => None,
         };
         decoded.ok_or_else(|| self.damaged(tree, key))
-    }
-
-    /// Returns a stored value that lies among damaged bytes, if it is a delta and matches the checksum in
-    /// its leaf. A page holds many times more deltas than plain values, and they must not all be lost.
-    #[cold]
-    pub(super) fn salvage(&self, tree: TreeId, key: &[u8]) -> Option<Vec<u8>> {
-        self.delta_in(tree, &self.inner.peek(tree, key).ok()??)?;
-        let stored = self.inner.get_unverified(tree, key)?;
-        let encoded = self.codec().encoded(tree, &stored)?;
-        self.decode(tree, key, encoded, &mut Vec::new()).ok()?;
-        Some(stored)
-    }
-
-    /// Continues a scan that has met damage after `done` entries. Gets each further value alone.
-    #[cold]
-    fn scan_past_damage(
-        &self,
-        tree: TreeId,
-        bounds: Bounds<'_>,
-        direction: Direction,
-        mut done: usize,
-        visit: &mut Visitor<'_>,
-    ) -> Result<()> {
-        let mut failed = Ok(());
-        (self.inner).peek_scan(tree, bounds, direction, &mut |key, _| {
-            if let Some(left) = done.checked_sub(1) {
-                done = left;
-                return ControlFlow::Continue(());
-            }
-            let value = self.get(tree, key).map(Option::unwrap_or_default);
-            break_on_error(value.map(|value| visit(key, &value)), &mut failed)
-        })?;
-        failed
     }
 
     /// Parses the first bytes of a stored value, and passes its uncompressed prefixes (heads) to
@@ -107,7 +123,7 @@ impl<T: Deref<Target: Read>> Compressed<T> {
         &self,
         tree: TreeId,
         stored: &'s Peek<'_>,
-        visit: impl FnMut(&[u8]),
+        visit: impl FnMut(&'s [u8]),
     ) -> Glimpse<'s> {
         let hidden = stored.length - stored.bytes.len();
         if hidden > 0 && stored.bytes.len() < size_of::<Tag>() {
@@ -124,70 +140,79 @@ impl<T: Deref<Target: Read>> Compressed<T> {
         }
     }
 
-    /// Returns the id of the base of `key`'s value, if that value is a delta. `stored` may hold
-    /// only the first bytes of the stored value.
-    pub(super) fn base_of(
-        &self,
-        tree: TreeId,
-        key: &[u8],
-        stored: &Peek<'_>,
-    ) -> Result<Option<BaseId>> {
-        Ok(self.delta_of(tree, key, stored)?.map(|(base, _)| base))
+    /// Returns the shape of a stored value, or `None` if its peeked bytes do not show it.
+    pub(super) fn peeked_shape(&self, tree: TreeId, stored: &Peek<'_>) -> Option<Shape> {
+        let (body, hidden) = match self.glimpse(tree, stored, |_| ()) {
+            Glimpse::AsItIs => {
+                let length = stored.length;
+                return Some(Shape::AsItIs { length });
+            }
+            Glimpse::Encoded(body, hidden) => (body, hidden),
+            Glimpse::Unclear => return None,
+        };
+        Some(match body {
+            Body::Plain(bytes) => Shape::Other {
+                length: bytes.len() + hidden,
+            },
+            Body::Lz4 { length, .. } => Shape::Other { length },
+            Body::Packed(packed) => Shape::Packed {
+                id: packed.id,
+                length: packed.length,
+            },
+            Body::Delta(delta) => Shape::Delta {
+                length: delta.length,
+                base: delta.base,
+                base_length: delta.base_length,
+                is_base: delta.is_base,
+            },
+            Body::Shared(delta) => Shape::Shared {
+                length: delta.length,
+            },
+        })
     }
 
-    /// Returns the base and the uncompressed length of the value of `key`, if it is a delta. Reads
-    /// the stored value if `stored` is too short to tell.
-    pub(super) fn delta_of(
-        &self,
-        tree: TreeId,
-        key: &[u8],
-        stored: &Peek<'_>,
-    ) -> Result<Option<(BaseId, usize)>> {
-        match self.glimpse(tree, stored, |_| ()) {
-            Glimpse::Encoded(Body::Delta(delta), _) => Ok(Some((delta.base, delta.length))),
-            Glimpse::Encoded(..) | Glimpse::AsItIs => Ok(None),
-            Glimpse::Unclear if stored.is_whole() => Err(self.damaged(tree, key)),
-            Glimpse::Unclear => {
+    /// Returns the shape of the value of `key`. Reads all of it if `stored` is too short to tell.
+    pub(super) fn shape(&self, tree: TreeId, key: &[u8], stored: &Peek<'_>) -> Result<Shape> {
+        match self.peeked_shape(tree, stored) {
+            Some(shape) => Ok(shape),
+            None if stored.is_whole() => Err(self.damaged(tree, key)),
+            None => {
                 let whole = self.inner.get(tree, key)?.unwrap_or_default();
-                self.delta_of(tree, key, &Peek::whole(whole))
+                self.shape(tree, key, &Peek::whole(whole))
             }
         }
     }
 
-    /// Returns the uncompressed length of a value that is a delta, and 0 for any other. Returns the
-    /// stored length if the peeked bytes are too few to show the encoding.
-    pub(super) fn peeked_delta_length(&self, tree: TreeId, stored: &Peek<'_>) -> usize {
-        match self.glimpse(tree, stored, |_| ()) {
-            Glimpse::Encoded(Body::Delta(delta), _) => delta.length,
-            Glimpse::Encoded(..) | Glimpse::AsItIs => 0,
-            Glimpse::Unclear => stored.length,
+    /// Returns enough of the stored value of `key` to show its heads and its form.
+    pub(super) fn beginning(&self, tree: TreeId, key: &[u8]) -> Result<Option<Peek<'_>>> {
+        match self.inner.peek(tree, key)? {
+            Some(stored) if self.peeked_shape(tree, &stored).is_none() => {
+                Ok(self.inner.get(tree, key)?.map(Peek::whole))
+            }
+            stored => Ok(stored),
         }
     }
 
-    /// Returns the delta in the peeked bytes of a stored value, or `None` if they do not show a
-    /// delta.
-    pub(super) fn delta_in<'s>(&self, tree: TreeId, stored: &'s Peek<'_>) -> Option<Delta<'s>> {
-        match self.glimpse(tree, stored, |_| ()) {
-            Glimpse::Encoded(Body::Delta(delta), _) => Some(delta),
-            _ => None,
-        }
-    }
-
-    /// Returns whether the peeked bytes show that the value is stored without encoding.
-    pub(super) fn is_as_it_is(&self, tree: TreeId, stored: &Peek<'_>) -> bool {
-        matches!(self.glimpse(tree, stored, |_| ()), Glimpse::AsItIs)
-    }
-
-    /// Returns the first bytes of a delta's value without a copy, if they are in one piece.
-    fn first_literal<'s>(&self, tree: TreeId, stored: &Peek<'s>) -> Option<Peek<'s>> {
+    /// Returns the head of a compressed value without a copy, if it has exactly one.
+    fn sole_head<'s>(&self, tree: TreeId, stored: &Peek<'s>) -> Option<Peek<'s>> {
         let Cow::Borrowed(stored) = stored.bytes else {
             return None;
         };
-        let Delta { length, bytes, .. } =
-            form::delta_without_head(self.codec().encoded(tree, stored)?)?;
-        let bytes = Cow::Borrowed(delta::head(bytes)?);
-        let suffices = (self.codec().peeked_bytes()..=length).contains(&bytes.len());
-        suffices.then_some(Peek { bytes, length })
+        let mut head = &[][..];
+        let mut heads = 0;
+        let body = form::parse(self.codec().encoded(tree, stored)?, |it| {
+            head = it;
+            heads += 1;
+        });
+        let length = match body.filter(|_| heads == 1)? {
+            Body::Packed(packed) => packed.length,
+            Body::Delta(delta) => delta.length,
+            _ => return None,
+        };
+        Some(Peek {
+            bytes: Cow::Borrowed(head),
+            length: head.len() + length,
+        })
     }
 
     /// Replaces `out` with the first bytes of the decoded value, without reading its base if
@@ -204,7 +229,10 @@ impl<T: Deref<Target: Read>> Compressed<T> {
             Glimpse::AsItIs => return Ok(None),
             Glimpse::Encoded(Body::Plain(bytes), hidden) => (Some(bytes), bytes.len() + hidden),
             Glimpse::Encoded(Body::Lz4 { length, .. }, _) => (Some(&[][..]), length),
-            Glimpse::Encoded(Body::Delta(delta), _) => (delta::head(delta.bytes), delta.length),
+            Glimpse::Encoded(Body::Shared(delta), _) => (delta::head(delta.bytes), delta.length),
+            // The heads of these forms hold all that the layer above has asked for.
+            Glimpse::Encoded(Body::Packed(it), _) => return Ok(Some(out.len() + it.length)),
+            Glimpse::Encoded(Body::Delta(it), _) => return Ok(Some(out.len() + it.length)),
             Glimpse::Unclear => (None, 0),
         };
         let missing = self.codec().peeked_bytes().saturating_sub(out.len());
@@ -226,18 +254,16 @@ impl<T: Deref<Target: Read>> Compressed<T> {
         }
     }
 
-    /// Decodes all values, and fails if any cannot be decoded. One corrupt base makes several
-    /// values unreadable, so the error lists their keys. The engine's own check reports the values
-    /// that the engine cannot read.
+    /// Decodes all values, and fails if any cannot be decoded. The error lists their keys. The
+    /// engine's own check reports the plain values that it cannot read.
     pub(super) fn check_values(&self) -> Result<()> {
-        let mut out = Vec::new();
         let mut count = 0;
         let mut names = Vec::new();
         let mut cause = None;
         for tree in (0..MAX_TREES as u8).map(TreeId) {
-            let visit = &mut |key: &[u8], stored: &[u8]| {
-                if let Some(encoded) = self.codec().encoded(tree, stored)
-                    && let Err(error) = self.decode(tree, key, encoded, &mut out)
+            let visit = &mut |key: &[u8], stored: Peek<'_>| {
+                if (self.peeked_shape(tree, &stored)).is_none_or(Shape::is_encoded)
+                    && let Err(error) = self.get(tree, key)
                 {
                     cause.get_or_insert(error);
                     count += 1;
@@ -247,12 +273,11 @@ impl<T: Deref<Target: Read>> Compressed<T> {
             };
             let bounds = bounds_of_values(tree);
             // A scan stops at corruption, so a backward scan reads the entries beyond it.
-            if self
-                .inner
-                .scan(tree, bounds, Direction::Forward, visit)
+            if (self.inner)
+                .peek_scan(tree, bounds, Direction::Forward, visit)
                 .is_err()
             {
-                let _ = self.inner.scan(tree, bounds, Direction::Backward, visit);
+                let _ = (self.inner).peek_scan(tree, bounds, Direction::Backward, visit);
             }
         }
         match cause {
@@ -272,10 +297,7 @@ impl<T: Deref<Target: Read>> Compressed<T> {
 
 impl<T: Deref<Target: Read>> Read for Compressed<T> {
     fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
-        let found = match self.inner.get(tree, key) {
-            Err(error) if error.is_damage() => Some(self.salvage(tree, key).ok_or(error)?.into()),
-            found => found?,
-        };
+        let found = self.inner.get(tree, key)?;
         let Some(encoded) = found.as_ref().and_then(|it| self.codec().encoded(tree, it)) else {
             return Ok(found);
         };
@@ -293,28 +315,21 @@ impl<T: Deref<Target: Read>> Read for Compressed<T> {
     ) -> Result<()> {
         let mut value = Vec::new();
         let mut failed = Ok(());
-        let mut done = 0;
-        let scanned = (self.inner).scan(tree, bounds, direction, &mut |key, stored| {
-            done += 1;
+        (self.inner).scan(tree, bounds, direction, &mut |key, stored| {
             let Some(encoded) = self.codec().encoded(tree, stored) else {
                 return visit(key, stored);
             };
             let decoded = self.decode(tree, key, encoded, &mut value);
             break_on_error(decoded.map(|()| visit(key, &value)), &mut failed)
-        });
-        match scanned {
-            Err(error) if error.is_damage() => {
-                self.scan_past_damage(tree, bounds, direction, done, visit)
-            }
-            scanned => scanned.and(failed),
-        }
+        })?;
+        failed
     }
 
     fn peek(&self, tree: TreeId, key: &[u8]) -> Result<Option<Peek<'_>>> {
         let Some(stored) = self.inner.peek(tree, key)? else {
             return Ok(None);
         };
-        if let Some(peek) = self.first_literal(tree, &stored) {
+        if let Some(peek) = self.sole_head(tree, &stored) {
             return Ok(Some(peek));
         }
         let mut bytes = Vec::new();
@@ -360,9 +375,11 @@ impl Snapshot for Compressed<Arc<dyn Snapshot>> {
     fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool {
         let needs_cold_base = |(tree, key)| {
             let stored = self.inner.peek(tree, key).ok()??;
-            let delta = self.delta_in(tree, &stored)?;
-            let place = (OWN_TREE, &bases::key_of(delta.base)[..]);
-            Some(!self.layer.cache.contains(delta.base) && self.inner.may_wait(Some(place)))
+            let Shape::Delta { base, .. } = self.peeked_shape(tree, &stored)? else {
+                return None;
+            };
+            let place = (OWN_TREE, &bases::key_of(base)[..]);
+            Some(!self.layer.cache.contains(base) && self.inner.may_wait(Some(place)))
         };
         self.inner.may_wait(get)
             || self.inner.may_wait(None) && get.and_then(needs_cold_base) == Some(true)

@@ -1,16 +1,17 @@
 //! Removes the bases that no value needs any more: mark and sweep, in steps between the writes.
 //!
 //! A sweep first reads the beginning of each value, and marks its base. Meanwhile the writer marks
-//! each base that it uses, and the base of each value that it moves. Then the sweep visits the
-//! bases from the newest to the oldest. It removes each unmarked base, and marks the parent of each
-//! marked base. Counting references instead would write a counter for each put, and one wrong count
-//! would lose values.
+//! the base of each value that it writes or moves. Then the sweep removes each unmarked base.
+//! Counting references instead would write a counter for each put, and one wrong count would lose
+//! values.
 //!
-//! On its way, a sweep gives the values and bases of release 0.4.0 their headers and copies. After
-//! a finding of damage, it also moves the intact deltas and bases out of the damaged pages.
+//! The sweep of a full vacuum *erases*: it marks a base only at the version that the base holds.
+//! That version is the oldest of those that use the base, and the sweep reads the history first, in
+//! order. So a delta from an unmarked base depends on a removed version, and is encoded again. So is
+//! each delta from a [shared base](super::shared_bases).
 //!
 //! Invariants:
-//! 1. A base is removed only after all values were read and none referred to it. A damaged value
+//! 1. A base is removed only after all values were read and none referred to it. A damaged leaf
 //!    therefore aborts the sweep.
 //! 2. Marks only grow, and the [`Place`] advances only with a published batch. So a dropped batch loses nothing.
 //! 3. The scan of a tree stops at the key that was the tree's last when the scan began, and the
@@ -20,35 +21,71 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use rustc_hash::FxHashMap;
 
-use super::bases::{self, BaseId};
+use super::bases::{self, BaseId, NO_BASE};
 use super::ledger::Ledger;
-use super::read::Compressed;
+use super::read::{Compressed, Shape};
 use super::{OWN_TREE, corrupt};
 use crate::backend::{
     Batch, Direction, MAX_TREES, Result, TreeId, break_if, break_on_error, first_key,
 };
 use crate::tuning::{
-    IDLE_SWEEP_DIVISOR, MAX_UNCOPIED_KEYS, MIN_SWEEP_BYTES, SWEEP_ENTRY_BYTES, SWEEP_STORE_DIVISOR,
-    SWEEP_TURNOVERS,
+    IDLE_SWEEP_DIVISOR, MIN_SWEEP_BYTES, SWEEP_ENTRY_BYTES, SWEEP_STORE_DIVISOR, SWEEP_TURNOVERS,
 };
 
-/// Number of consecutive bases that share an entry of [`Marks`].
-const MARKS_PER_ENTRY: u64 = 16;
+/// The trees in the order in which a sweep reads them: the history first.
+const TREES: [u8; MAX_TREES] = [3, 0, 1, 2, 4, 5, 6, 7];
 
-/// For each base that a sweep must keep, one more than the number of its live keys. It saturates.
-#[derive(Default)]
-pub(super) struct Marks(FxHashMap<u64, [u8; MARKS_PER_ENTRY as usize]>);
+/// The bases that a sweep must keep.
+pub(super) struct Marks {
+    words: FxHashMap<u64, u64>,
+    /// The bases from this id on are newer than the sweep.
+    first_new_id: BaseId,
+    /// Whether a value still needs a shared base.
+    pub(super) keeps_shared: bool,
+    /// Whether the sweep erases.
+    erases: bool,
+}
 
 impl Marks {
-    pub(super) fn add(&mut self, id: BaseId, keys: u8) {
-        let entry = self.0.entry(id / MARKS_PER_ENTRY).or_default();
-        let mark = &mut entry[(id % MARKS_PER_ENTRY) as usize];
-        *mark = (*mark).max(1).saturating_add(keys);
+    pub(super) fn new(first_new_id: BaseId, erases: bool) -> Self {
+        Self {
+            words: FxHashMap::default(),
+            first_new_id,
+            keeps_shared: false,
+            erases,
+        }
     }
 
-    /// Returns the number of live keys of a base, or `None` if it is unmarked.
-    fn keys(&self, id: BaseId) -> Option<u8> {
-        self.0.get(&(id / MARKS_PER_ENTRY))?[(id % MARKS_PER_ENTRY) as usize].checked_sub(1)
+    pub(super) fn add(&mut self, id: BaseId) {
+        *self.words.entry(id / 64).or_default() |= 1 << (id % 64);
+    }
+
+    fn has(&self, id: BaseId) -> bool {
+        let word = self.words.get(&(id / 64));
+        id >= self.first_new_id || word.is_some_and(|word| word >> (id % 64) & 1 == 1)
+    }
+
+    /// Marks the base of a value.
+    pub(super) fn keep(&mut self, shape: Shape) {
+        match shape {
+            Shape::Delta { base, .. } => self.add(base),
+            Shape::Shared { .. } => self.keeps_shared = true,
+            _ => {}
+        }
+    }
+
+    /// Marks the base of a value and returns true, unless the value is to be encoded again.
+    pub(super) fn admit(&mut self, shape: Shape) -> bool {
+        let is_stale = match shape {
+            Shape::Delta { base, is_base, .. } => !is_base && base != NO_BASE && !self.has(base),
+            Shape::Shared { .. } => true,
+            _ => false,
+        };
+        if is_stale && self.erases {
+            return false;
+        }
+        self.keep(shape);
+        true
     }
 }
 
@@ -57,29 +94,24 @@ impl Marks {
 pub(super) struct Findings {
     /// The bases that no value refers to.
     pub(super) unused: Vec<BaseId>,
-    /// The bases that need a copy, each with the number of its keys.
-    pub(super) shared: Vec<(BaseId, u8)>,
-    /// The encoded values and the bases that may have to be put again: they lack their header, or
-    /// may lie in a damaged page.
-    pub(super) doubtful: Vec<(TreeId, Vec<u8>)>,
+    /// The values to encode again, in order.
+    pub(super) stale: Vec<(TreeId, Vec<u8>, Shape)>,
 }
 
 /// The progress of a sweep.
 #[derive(Clone)]
 pub(super) struct Place {
-    /// The tree whose values the sweep reads next. After the last tree, the sweep visits the bases.
-    tree: u8,
+    /// The position in [`TREES`]. After the last tree, the sweep visits the bases.
+    position: usize,
     /// The last key that the sweep has read in the current tree, and the key at which it will stop.
     span: Option<(Vec<u8>, Vec<u8>)>,
     /// The bases from this id on were visited, or are newer than the sweep.
     bases_from: BaseId,
     /// The ledger as it was when the sweep started.
     before: Ledger,
-    kept_bytes: u64,
-    /// Whether all encoded values so far were put again.
+    pub(super) kept_bytes: u64,
+    /// Whether all encoded values so far were put again, with their headers.
     pub(super) adds_headers: bool,
-    /// Whether the store has damage.
-    pub(super) repairs: bool,
 }
 
 /// Returns whether a sweep of unused bases is worthwhile in a store of `used_bytes`.
@@ -98,23 +130,26 @@ pub(super) fn is_due(ledger: &Ledger, used_bytes: u64, is_idle: bool) -> bool {
 type Store<'b> = Compressed<Box<dyn Batch + 'b>>;
 
 impl Place {
-    pub(super) fn new(ledger: &Ledger) -> Self {
+    pub(super) fn new(ledger: &Ledger, adds_headers: bool) -> Self {
         Self {
-            tree: 0,
+            position: 0,
             span: None,
             bases_from: ledger.next_id,
             before: *ledger,
             kept_bytes: 0,
-            adds_headers: !ledger.has_plain_sums,
-            repairs: false,
+            adds_headers,
         }
+    }
+
+    pub(super) fn has_read_all_values(&self) -> bool {
+        self.position == TREES.len()
     }
 
     pub(super) fn is_end(&self) -> bool {
         self.bases_from == 0
     }
 
-    /// Scans up to `budget` values and delta bases. The caller must act on the findings in this batch.
+    /// Reads up to `budget` values, or else bases. The caller must act on the findings in this batch.
     pub(super) fn step(
         &mut self,
         store: &Store<'_>,
@@ -122,11 +157,12 @@ impl Place {
         mut budget: usize,
     ) -> Result<Findings> {
         let mut findings = Findings::default();
-        while budget > 0 && usize::from(self.tree) < MAX_TREES {
+        while budget > 0 && !self.has_read_all_values() {
             self.mark(store, marks, &mut budget, &mut findings)?;
         }
-        if budget > 0 {
-            self.visit_bases(store, marks, budget, &mut findings)?;
+        // A stale value that cannot be encoded again still marks its base.
+        if budget > 0 && findings.stale.is_empty() {
+            findings.unused = self.visit_bases(store, marks, budget)?;
         }
         Ok(findings)
     }
@@ -156,7 +192,7 @@ impl Place {
         budget: &mut usize,
         findings: &mut Findings,
     ) -> Result<()> {
-        let tree = TreeId(self.tree);
+        let tree = TreeId(TREES[self.position]);
         let (after, last) = match self.span.take() {
             Some((after, last)) => (Some(after), Some(last)),
             None if store.codec().skips(tree) => (None, None),
@@ -173,18 +209,15 @@ impl Place {
                 after.as_deref().map_or(Unbounded, Excluded),
                 Included(&last[..]),
             );
-            let is_live = store.codec().is_live(tree);
+            let lacks_headers = self.adds_headers && store.codec().is_live(tree);
             let mut failed = Ok(());
             (store.inner).peek_scan(tree, bounds, Direction::Forward, &mut |key, stored| {
-                let flow = store.base_of(tree, key, &stored).map(|base| {
-                    if let Some(base) = base {
-                        marks.add(base, is_live.into());
-                    }
+                let flow = store.shape(tree, key, &stored).map(|shape| {
                     *budget -= 1;
-                    let is_doubtful = self.repairs || self.adds_headers;
-                    if is_doubtful && !store.is_as_it_is(tree, &stored) {
-                        findings.doubtful.push((tree, key.to_vec()));
-                        *budget = budget.saturating_sub(stored.length / SWEEP_ENTRY_BYTES);
+                    if !marks.admit(shape) || lacks_headers && shape.is_encoded() {
+                        findings.stale.push((tree, key.to_vec(), shape));
+                        let length = shape.length().max(stored.length);
+                        *budget = budget.saturating_sub(length / SWEEP_ENTRY_BYTES);
                     }
                     self.span = (*budget == 0).then(|| (key.to_vec(), last.clone()));
                     break_if(*budget == 0)
@@ -194,60 +227,39 @@ impl Place {
             failed?;
         }
         if self.span.is_none() {
-            self.tree += 1;
+            self.position += 1;
         }
         Ok(())
     }
 
-    /// Visits up to `budget` bases, newest first. Marks the parents of those that are marked.
+    /// Visits up to `budget` bases, newest first. Returns those that are not marked.
     fn visit_bases(
         &mut self,
         store: &Store<'_>,
-        marks: &mut Marks,
+        marks: &Marks,
         mut budget: usize,
-        findings: &mut Findings,
-    ) -> Result<()> {
-        let is_doubtful = self.repairs || self.adds_headers;
+    ) -> Result<Vec<BaseId>> {
         let first = bases::key_of(0);
         let end = bases::key_of(self.bases_from);
         let bounds = (Included(&first[..]), Excluded(&end[..]));
         let mut found = Vec::new();
         (store.inner).peek_scan(OWN_TREE, bounds, Direction::Backward, &mut |key, stored| {
-            let ids = bases::id_of(key).zip(bases::parent_of(&stored.bytes));
-            found.push((ids, stored.length));
-            let read = usize::from(is_doubtful) * stored.length;
-            budget = budget.saturating_sub(1 + read / SWEEP_ENTRY_BYTES);
+            found.push((bases::id_of(key), stored.length));
+            budget -= 1;
             break_if(budget == 0)
         })?;
         // An engine may count the pages that a batch frees only from the next batch on. So the
         // sweep finishes with a step that removes nothing.
-        let is_last = found.is_empty();
-        for (ids, length) in found {
-            let (id, parent) = ids.ok_or_else(|| corrupt("a base is invalid"))?;
-            if let Some(keys) = marks.keys(id) {
-                marks.add(parent, keys);
+        self.bases_from = 0;
+        let mut unused = Vec::new();
+        for (id, length) in found {
+            self.bases_from = id.ok_or_else(|| corrupt("a base is invalid"))?;
+            if marks.has(self.bases_from) {
                 self.kept_bytes += length as u64;
-                let copy = bases::key_of_copy(id);
-                let mut places = vec![bases::key_of(id)];
-                // A copy in a damaged leaf is left alone.
-                match store.inner.peek(OWN_TREE, &copy) {
-                    Ok(Some(stored)) => {
-                        self.kept_bytes += stored.length as u64;
-                        places.extend(self.repairs.then_some(copy));
-                    }
-                    Ok(None) if keys > MAX_UNCOPIED_KEYS => findings.shared.push((id, keys)),
-                    _ => {}
-                }
-                let places = places.iter().filter(|_| is_doubtful);
-                (findings.doubtful).extend(places.map(|key| (OWN_TREE, key.to_vec())));
             } else {
-                findings.unused.push(id);
+                unused.push(self.bases_from);
             }
-            self.bases_from = id;
         }
-        if is_last {
-            self.bases_from = 0;
-        }
-        Ok(())
+        Ok(unused)
     }
 }

@@ -20,8 +20,8 @@ use std::sync::Arc;
 use super::PackedPeeks;
 use super::piece::{Flow, Order, PIECES, Piece, beyond, covering, parts};
 use crate::backend::{
-    self, Applied, BackendError, Batch, Bounds, Direction, Encoding, Keep, Original, Peek,
-    PeekVisitor, Read, Snapshot, Sums, TreeId, Visitor, is_empty,
+    self, Applied, BackendError, Batch, Bounds, Direction, Encoding, Keep, Peek, PeekVisitor, Read,
+    Snapshot, Sums, TreeId, Visitor, is_empty,
 };
 use crate::forward::forward;
 use crate::mvcc::entries::{peek_scan, scan};
@@ -440,7 +440,6 @@ impl Batch for Mask<Box<dyn Batch + '_>> {
         fn put_and_keep(&mut self, tree: TreeId, key: &[u8], value: &[u8], keep: Keep<'_>) -> backend::Result<()>;
         fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> backend::Result<()>;
         fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> backend::Result<()>;
-        fn put_copy(&mut self, tree: TreeId, key: &[u8], value: &[u8], original: Original<'_>) -> backend::Result<()>;
         fn put_encoded(&mut self, tree: TreeId, key: &[u8], value: &[u8], keep: Option<Keep<'_>>, encoding: Encoding<'_>) -> backend::Result<bool>;
         fn keeps_without_copy(&self, length: usize) -> bool;
         fn prefetch(&self, tree: TreeId, keys: &[&[u8]]);

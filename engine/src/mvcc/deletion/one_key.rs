@@ -2,7 +2,7 @@
 
 use varve_types::Action;
 
-use crate::backend::{Batch, Keep, Original, Peek};
+use crate::backend::{Batch, Keep, Peek};
 use crate::mvcc::entries::decode;
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::hash::known_hash;
@@ -10,10 +10,6 @@ use crate::mvcc::keys::Revision;
 use crate::mvcc::record::{ChangeKind, LogEntry, NewVersion, VersionRecord};
 use crate::mvcc::usage::Usage;
 use crate::mvcc::{LATEST, UNDO_LOG};
-
-/// Size in bytes from which a deleted key's record is moved into the MVCC history by reference instead of
-/// being copied, if the storage engine supports that.
-const MIN_MOVED_BYTES: usize = 1024;
 
 /// The record at the end of a deletion's entry in UNDO_LOG.
 #[derive(Clone, Copy)]
@@ -33,7 +29,7 @@ impl Undo {
         change: &[u8],
     ) -> Result<()> {
         let Self { read, length } = self;
-        if read < length || length >= MIN_MOVED_BYTES && batch.keeps_without_copy(length) {
+        if read < length || batch.keeps_without_copy(length) {
             let keep = Keep {
                 tree: UNDO_LOG,
                 key: log_key,
@@ -41,8 +37,7 @@ impl Undo {
             };
             return Ok(batch.put_and_keep(LATEST, key, &[], keep)?);
         }
-        let tree = LATEST;
-        Ok(batch.put_copy(UNDO_LOG, log_key, change, Original { tree, key, length })?)
+        Ok(batch.put_near(UNDO_LOG, log_key, change)?)
     }
 }
 

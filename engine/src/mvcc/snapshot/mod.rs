@@ -22,13 +22,11 @@ use varve_types::fields::Field;
 
 use super::error::{MvccError, Result};
 use super::keys::LOADING;
-use super::record::LogEntry;
 use super::upgrade::StreamUpgrade;
 use super::view::View;
 use super::{DEAD, LATEST, LEASED, LEASES, META, TIMES, UNDO_LOG};
-use crate::backend::{ALL_KEYS, Applied, Backend, Batch, Direction, Entry, TreeId, first_key};
+use crate::backend::{ALL_KEYS, Applied, Backend, Direction, Entry, TreeId, first_key};
 use crate::mutations::{Mutation, is_on};
-use crate::tuning::MIN_DELTA_BYTES;
 use crate::varint;
 
 pub(super) use check::take_entry;
@@ -282,32 +280,9 @@ fn place(tree: u8) -> usize {
         .unwrap_or(ORDER.len())
 }
 
-/// Appends entries of UNDO_LOG. For each long record, names the next older and the newest version of its
-/// key, which are loaded already. So the versions of a key share their bases, as in the source.
-fn append_changes(batch: &mut dyn Batch, entries: &[Entry<'_>]) -> Result<()> {
-    let mut start = 0;
-    for (at, (log_key, entry)) in entries.iter().enumerate() {
-        if let Some(change) = LogEntry::decode(entry).filter(|it| it.undo.len() >= MIN_DELTA_BYTES)
-            && let Some(Some(record)) = change.replaced()
-        {
-            batch.append(
-                UNDO_LOG,
-                &entries[std::mem::replace(&mut start, at + 1)..at],
-            )?;
-            let like = [
-                (UNDO_LOG, &record.modified.log_key()[..]),
-                (LATEST, change.key),
-            ];
-            batch.put_like(UNDO_LOG, log_key, entry, change.undo.len(), &like)?;
-        }
-    }
-    Ok(batch.append(UNDO_LOG, &entries[start..])?)
-}
-
 /// Loads chunks into an empty backend.
 pub struct SnapshotSink {
     backend: Arc<dyn Backend>,
-    stores_deltas: bool,
     check: SnapshotCheck,
     upgrade: StreamUpgrade,
     /// An opaque id that the caller gave the snapshot. It is saved with the load's progress, and returned
@@ -340,7 +315,6 @@ impl SnapshotSink {
             }
         }
         Ok(Self {
-            stores_deltas: backend.value_stats().stores_deltas,
             backend,
             check: SnapshotCheck::default(),
             upgrade: StreamUpgrade::default(),
@@ -360,7 +334,6 @@ impl SnapshotSink {
         };
         let (check, label) = progress;
         let sink = Self {
-            stores_deltas: backend.value_stats().stores_deltas,
             backend,
             check,
             upgrade: StreamUpgrade::default(),
@@ -398,7 +371,6 @@ impl SnapshotSink {
         check.follows(None)?;
         for (tree, entries) in &parts {
             match *tree {
-                UNDO_LOG if self.stores_deltas => append_changes(&mut *batch, entries)?,
                 META => (entries.iter()).try_for_each(|(name, record)| {
                     super::entries::put_meta(&mut *batch, name, record)
                 })?,

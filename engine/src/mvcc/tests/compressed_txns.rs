@@ -54,7 +54,15 @@ const BUSY: Load = Load {
 impl Bench {
     /// Returns a store in which the key `a` has a plain object at revision 2.
     fn with_object() -> (Self, Arc<dyn Backend>) {
-        let engine = Engine::new(crate::btree::NAME).backend();
+        Self::with_object_on(Engine::new(crate::btree::NAME).backend())
+    }
+
+    /// The same on an engine without checksums, whose values [`decay`] can change.
+    fn with_frail_object() -> (Self, Arc<dyn Backend>) {
+        Self::with_object_on(Arc::new(Memory::new()))
+    }
+
+    fn with_object_on(engine: Arc<dyn Backend>) -> (Self, Arc<dyn Backend>) {
         let mut bench = Self::on(Arc::clone(&engine));
         let value = object(0, 0);
         bench.put_with(PutRequest::new(b"a", &value)).unwrap();
@@ -192,7 +200,7 @@ fn a_busy_store_compresses_no_value_itself_but_keeps_those_short_that_came_compr
     let counts = [stats.promoted_values, stats.composed_deltas];
     assert_eq!(
         (counts, stats.adopted_frames, stats.deltas),
-        ([1, 9], 1, 11)
+        ([1, 10], 1, 10)
     );
     Bench::with_deltas(&engine).store.check().unwrap();
 }
@@ -201,9 +209,9 @@ fn a_busy_store_compresses_no_value_itself_but_keeps_those_short_that_came_compr
 fn a_damaged_former_version_gives_no_delta_and_no_value() {
     let value = object(0, 2);
     // A byte of the record's hash and one of its value, if it is plain, and then if it is a delta.
-    for (is_delta, offset) in [(false, 8), (false, 1500), (true, 17), (true, 45)] {
+    for (is_delta, offset) in [(false, 8), (false, 1500), (true, 12), (true, 45)] {
         for is_busy in [false, true] {
-            let (_, engine) = Bench::with_object();
+            let (_, engine) = Bench::with_frail_object();
             let mut bench = Bench::with_deltas(&engine);
             if is_delta {
                 bench.update_to(&object(0, 1), Load::default());
@@ -229,7 +237,7 @@ fn a_delta_from_a_damaged_version_costs_only_its_key_and_the_member_stays_in_ste
     for (is_delta, offset) in [(false, 1500), (true, 50)] {
         for is_watched in [false, true] {
             let [(mut healthy, _), (_, engine)] = [(); 2].map(|()| {
-                let (_, engine) = Bench::with_object();
+                let (_, engine) = Bench::with_frail_object();
                 let mut bench = Bench::with_deltas(&engine);
                 if is_delta {
                     bench.update_to(&object(0, 1), Load::default());
@@ -253,18 +261,15 @@ fn a_delta_from_a_damaged_version_costs_only_its_key_and_the_member_stays_in_ste
                     )
                 });
                 assert_eq!(one, other);
-                assert!(damaged.store.backend().damage().places > 0);
                 damaged.value_of_a().unwrap_err();
+                assert!(damaged.store.backend().damage().places > 0);
             }
             damaged.put_with(PutRequest::new(b"a", b"new")).unwrap();
             assert_eq!(damaged.value_of_a().unwrap(), b"new");
-            // A compaction makes the store whole, unless `decay` has taken a header out of its leaf.
-            if !is_delta {
-                let revision = damaged.revision();
-                damaged.compact(revision).unwrap();
-                deltas::finish_upkeep(&mut damaged.store);
-                damaged.store.check().unwrap();
-            }
+            let revision = damaged.revision();
+            damaged.compact(revision).unwrap();
+            deltas::finish_upkeep(&mut damaged.store);
+            damaged.store.view().check().unwrap();
         }
     }
 }

@@ -34,11 +34,18 @@ fn key(number: u64) -> [u8; 2] {
 
 /// Returns a value that begins like all others, and ends with 200 bytes of this version alone.
 fn object(number: u64, version: u64) -> Vec<u8> {
-    [text(0, 3000), own_part(number, version)].concat()
+    [common_part(3000), own_part(number, version)].concat()
 }
 
+/// Returns bytes that LZ4 shrinks.
+fn common_part(length: usize) -> Vec<u8> {
+    text(0, length / 5).repeat(5)
+}
+
+/// Returns bytes that no compression changes.
 fn own_part(number: u64, version: u64) -> Vec<u8> {
-    text(1 + (number << 8 | version), 200)
+    let mut rng = Rng::new(1 + (number << 8 | version));
+    Vec::from_iter((0..200).map(|_| rng.below(256) as u8))
 }
 
 fn engine(disk: &SimDisk, has_deltas: bool) -> Arc<dyn Backend> {
@@ -58,15 +65,16 @@ fn damaged(has_deltas: bool) -> Store {
 
 /// Like [`damaged`], with values that share `common_bytes`.
 fn damaged_with(has_deltas: bool, common_bytes: usize) -> Store {
-    let common = text(0, common_bytes);
+    let common = common_part(common_bytes);
     let disk = SimDisk::new();
     let mut bench = Bench::on(engine(&disk, has_deltas));
     let grant = LeaseGrantRequest { id: LEASE, ttl: 9 };
     bench.done(&Command::LeaseGrant(grant));
-    // The first value becomes the base, which is compressed.
     bench.put_with(PutRequest::new(b"first", &common)).unwrap();
     let unused = text(u64::MAX, 3000);
-    bench.put_with(PutRequest::new(b"gone", &unused)).unwrap();
+    for _ in 0..2 {
+        bench.put_with(PutRequest::new(b"gone", &unused)).unwrap();
+    }
     bench.delete("gone");
     let versions = || (0..2).flat_map(|version| (0..KEYS).map(move |number| (number, version)));
     for (number, version) in versions() {
@@ -220,8 +228,13 @@ fn a_damaged_value_can_be_overwritten_and_deleted_in_each_way() {
 }
 
 #[test]
-fn a_short_damaged_delta_can_be_overwritten_and_deleted_and_its_lease_revoked() {
-    let mut store = damaged_with(true, 500);
+fn a_short_damaged_value_can_be_overwritten_and_deleted_and_its_lease_revoked() {
+    for (has_deltas, common_bytes) in [(true, 500), (true, 0), (false, 0)] {
+        replace_all(damaged_with(has_deltas, common_bytes));
+    }
+}
+
+fn replace_all(mut store: Store) {
     for command in [
         Command::Put(PutRequest::new(&key(3), b"new")),
         Command::DeleteRange(DeleteRangeRequest::key(&key(4))),
@@ -236,7 +249,7 @@ fn a_short_damaged_delta_can_be_overwritten_and_deleted_and_its_lease_revoked() 
 
 #[test]
 fn a_transaction_that_lists_many_damaged_values_says_whether_it_has_written() {
-    let mut store = damaged_with(true, 9000);
+    let mut store = damaged_with(false, 9000);
     let list = RequestOp::Range(keys());
     let creation = Command::Txn(TxnRequest {
         compare: vec![Compare::equal(b"new", CompareTarget::Version(0))],
@@ -275,7 +288,7 @@ fn a_watch_with_previous_values_passes_the_damaged_ones_of_other_keys() {
     run(&mut store, &Command::Put(put("first", "new")), false);
     let first = KeyRange::One(b"first");
     let found = events(&store.view(), first, 1, EventLimits::default(), true).unwrap();
-    assert_eq!(found[1].prev_kv.as_ref().unwrap().value, text(0, 3000));
+    assert_eq!(found[1].prev_kv.as_ref().unwrap().value, common_part(3000));
 }
 
 #[test]
@@ -335,7 +348,8 @@ fn a_snapshot_gives_a_store_of_about_the_size_of_its_source() {
     let target = engine(&SimDisk::new(), true);
     copy(source.view(), Arc::clone(&target), 100_000).unwrap();
     let [before, after] = [&source, &Bench::on(target)].map(|it| it.view().stored_bytes().unwrap());
-    assert!(after < before + before / 5, "{before}, {after}");
+    // The newest version of a key is loaded first, and so without a base.
+    assert!(after < 2 * before, "{before}, {after}");
 }
 
 #[test]
@@ -370,7 +384,7 @@ fn bases_are_swept_although_each_batch_leaves_history_to_compact() {
     let start = Instant::now();
     for round in 0..400 {
         bench
-            .put_with(PutRequest::new(b"key", &text(round, 8000)))
+            .put_with(PutRequest::new(b"key", &text(round / 2, 8000)))
             .unwrap();
         bench.compact(bench.revision()).unwrap();
         let now = start + Duration::from_secs(round);

@@ -1,4 +1,5 @@
 mod damage;
+mod shared;
 mod sweeps;
 
 use std::path::Path;
@@ -18,12 +19,21 @@ const HISTORY: TreeId = TreeId(3);
 struct Bench {
     engine: Arc<dyn Backend>,
     store: Arc<dyn Backend>,
+    layer: Arc<Engine>,
 }
 
 impl Bench {
     fn on(engine: Arc<dyn Backend>, method: Method) -> Self {
-        let store = wrap_as(engine.clone(), method, None).unwrap();
-        Self { engine, store }
+        Self::tagged(engine, method, None)
+    }
+
+    fn tagged(engine: Arc<dyn Backend>, method: Method, tag: Option<Tag>) -> Self {
+        let layer = Arc::new(Engine::new(engine.clone(), method, tag).unwrap());
+        Self {
+            engine,
+            store: layer.clone(),
+            layer,
+        }
     }
 
     fn new(method: Method) -> Self {
@@ -34,7 +44,11 @@ impl Bench {
 
     /// Returns a new compression layer on the same engine, with empty caches as after a restart.
     fn reopened(&self) -> Self {
-        Self::on(self.engine.clone(), Method::Delta)
+        Self::tagged(
+            self.engine.clone(),
+            Method::Delta,
+            self.layer.layer.codec.tag,
+        )
     }
 
     fn put(&self, key: &[u8], value: &[u8]) {
@@ -51,18 +65,39 @@ impl Bench {
         snapshot.get(tree, key).unwrap().unwrap().into_owned()
     }
 
+    /// Puts two versions, so that the first becomes a base.
+    fn put_with_base(&self, key: &[u8], value: &[u8]) {
+        self.put(key, value);
+        self.put(key, value);
+    }
+
+    /// Puts a version, and moves the former one to the entry `kept` of the history.
+    fn update(&self, key: &[u8], value: &[u8], kept: &[u8]) {
+        let keep = Keep {
+            tree: HISTORY,
+            key: kept,
+            head: b"",
+        };
+        change(&*self.store, |batch| {
+            batch.put_and_keep(NEWEST, key, value, keep).unwrap()
+        });
+    }
+
+    /// Returns the number of bases, also of shared ones.
     fn bases(&self) -> u64 {
-        self.entries_between(&bases::key_of(0), &bases::key_of_copy(0))
-    }
-
-    fn copies(&self) -> u64 {
-        self.entries_between(&bases::key_of_copy(0), &[u8::MAX])
-    }
-
-    fn entries_between(&self, first: &[u8], end: &[u8]) -> u64 {
-        let bounds = (Bound::Included(first), Bound::Excluded(end));
+        let bounds = (shared_bases::KEYS.0, Bound::Unbounded);
         let snapshot = self.engine.snapshot().unwrap();
         snapshot.sums(OWN_TREE, bounds).unwrap().entries
+    }
+
+    /// Runs a sweep that only removes unused bases.
+    fn sweep(&self) {
+        self.start_sweep();
+        self.finish_vacuum();
+    }
+
+    fn start_sweep(&self) {
+        lock(&self.layer.sweeps).is_requested = true;
     }
 
     fn step(&self) {
@@ -98,7 +133,7 @@ fn noise(length: usize, symbols: u64, seed: u64) -> Vec<u8> {
 
 /// Returns a value that compresses to half, and resembles only those of its `kind`.
 fn object(kind: u64, version: u64) -> Vec<u8> {
-    let mut value = noise(2000, 16, kind);
+    let mut value = noise(1000, 16, kind).repeat(2);
     value[900..908].copy_from_slice(&version.to_le_bytes());
     value
 }
@@ -130,7 +165,6 @@ fn every_value_round_trips_and_a_peek_returns_its_first_bytes() {
             let snapshot = bench.store.snapshot().unwrap();
             let peeked = snapshot.peek(NEWEST, b"key").unwrap().unwrap();
             assert!(peeked.length == value.len() && value.starts_with(&peeked.bytes));
-            assert!(peeked.bytes.len() >= PEEKED_BYTES.min(value.len()));
             let stored = bench.stored(NEWEST, b"key").len();
             assert!(stored <= value.len() + 1 && value.len() <= stored * MAX_RATIO);
         }
@@ -148,18 +182,33 @@ fn lz4_is_used_only_for_long_values_that_shrink_by_at_least_an_eighth() {
 }
 
 #[test]
-fn similar_values_share_a_delta_base_across_versions_and_keys() {
+fn the_stored_length_of_a_value_depends_only_on_the_versions_of_its_key() {
+    let lengths_beside = |kind| {
+        let bench = Bench::new(Method::Delta);
+        (0..3).for_each(|version| bench.put(b"other", &object(kind, version)));
+        [0, 1, 2].map(|version| {
+            bench.put(b"key", &object(0, version));
+            bench.stored(NEWEST, b"key").len()
+        })
+    };
+    let lengths = lengths_beside(0);
+    assert!(lengths[0] > 900 && lengths[2] < 50, "{lengths:?}");
+    assert_eq!(lengths, lengths_beside(1));
+}
+
+#[test]
+fn an_update_finds_the_base_of_its_key_after_a_restart_but_not_after_a_deletion() {
     let bench = Bench::new(Method::Delta);
-    for number in 0..100_u8 {
-        let key = [number % 20];
-        bench.put(&key, &object(u64::from(number % 2), number.into()));
-        assert!(bench.stored(NEWEST, &key).len() < 100);
-    }
-    assert_eq!(bench.bases(), 2);
-    assert_eq!(bench.store.value_stats().deltas, 100);
-    // After a restart, an update still finds the base of its key.
-    bench.reopened().put(&[0], &object(0, 7));
-    assert_eq!(bench.bases(), 2);
+    bench.put_with_base(b"key", &object(0, 0));
+    let bench = bench.reopened();
+    bench.put(b"key", &object(0, 7));
+    assert!(bench.stored(NEWEST, b"key").len() < 50);
+    assert_eq!(bench.bases(), 1);
+    change(&*bench.store, |batch| {
+        batch.delete(NEWEST, b"key").unwrap();
+    });
+    bench.put(b"key", &object(0, 7));
+    assert!(bench.stored(NEWEST, b"key").len() > 900);
 }
 
 #[test]
@@ -174,13 +223,13 @@ fn incompressible_values_are_stored_unchanged_and_do_not_mark_the_store_as_compr
 }
 
 #[test]
-fn similar_values_that_compress_badly_alone_still_get_a_delta_base() {
+fn an_update_of_a_value_that_compresses_badly_alone_is_still_a_delta() {
     let bench = Bench::new(Method::Delta);
-    for key in 0..3 {
-        bench.put(&[key], &[noise(500, 64, 1), vec![key]].concat());
-    }
-    let lengths = [0, 1, 2].map(|key| bench.stored(NEWEST, &[key]).len());
-    assert_eq!(lengths, [501, 76, 77]);
+    let lengths = [0, 1, 2].map(|version| {
+        bench.put(b"key", &[noise(500, 64, 1), vec![version]].concat());
+        bench.stored(NEWEST, b"key").len()
+    });
+    assert!(lengths[0] == 501 && lengths[2] < 20, "{lengths:?}");
 }
 
 #[test]
@@ -193,19 +242,21 @@ fn a_value_needs_one_base_however_often_it_is_edited() {
         bench.put(b"key", &value);
     }
     assert!(bench.bases() > 20);
-    bench.vacuum();
-    assert_eq!(bench.bases(), 1);
+    bench.sweep();
+    assert!(bench.bases() <= 1);
     assert_eq!(bench.reopened().get(b"key").unwrap(), value);
 }
 
 #[test]
-fn a_shrunken_value_does_not_keep_a_delta_base_larger_than_itself() {
+fn a_shrunken_value_does_not_keep_a_base_of_over_four_times_its_length() {
     let bench = Bench::new(Method::Delta);
     let long = noise(200_000, 16, 1);
     bench.put(b"key", &long);
-    bench.put(b"key", &long[..51_000]);
-    bench.vacuum();
-    assert!(bench.store.value_stats().base_bytes < 51_000);
+    for length in [100_000, 51_000, 49_000] {
+        bench.put(b"key", &long[..length]);
+        bench.sweep();
+        assert_eq!(bench.bases(), u64::from(length > 50_000));
+    }
 }
 
 #[test]
@@ -275,23 +326,28 @@ fn compressed_values_delta_bases_and_the_counters_of_bases_encode_to_their_golde
 
     let bench = Bench::new(Method::Delta);
     bench.put(b"key", &[7; 2000]);
-    let checksum = crc32c::crc32c(&[7; 2000]);
-    // A literal of 64 bytes, a copy of 1936, and an empty literal.
-    let delta = [&[64], &[7; 64][..], &[0xa0, 0x1e, 0]].concat();
-    let seeded = crc32c::crc32c_append(checksum, &delta).to_le_bytes();
-    let expected = [&[131, 0xd0, 0x0f, 1], &seeded[..], &delta].concat();
-    assert_eq!(bench.stored(NEWEST, b"key"), expected);
-    let base = bench.stored(OWN_TREE, b"d\0\0\0\0\0\0\0\x01");
-    assert_eq!(
-        base[..7],
-        [&[0, 0xd0, 0x0f], &checksum.to_le_bytes()[..]].concat()
-    );
-    assert_eq!(zstd::decode_all(&base[7..]).unwrap(), [7; 2000]);
-    let (_, head) = bases::BaseHeader::encode_plain(1, &[7; 2000]);
-    assert_eq!(head, [&base[..7], &[0]].concat());
+    let base = bench.stored(NEWEST, b"key");
+    assert_eq!(base[..4], [132, 0xd0, 0x0f, 1], "form, length and id");
+    let block = lz4_flex::block::decompress(&base[4..], 2000);
+    assert_eq!(block.unwrap(), [7; 2000]);
+    bench.update(b"key", &[7; 2000], b"former");
+    assert_eq!(bench.stored(OWN_TREE, b"f\0\0\0\0\0\0\0\x01"), base);
+    let fields = [0xd0, 0x0f, 1, 0xd0, 0x0f];
+    // An empty literal, a copy of 2000 bytes, and an empty literal.
+    let former = [&[130, 0, 0, 135], &fields[..], &[0, 0xa0, 0x1f, 0]].concat();
+    assert_eq!(bench.stored(HISTORY, b"former"), former);
+    // A literal of 8 bytes, a copy of 1992, and an empty literal.
+    let new = [&[134], &fields[..], &[8], &[7; 8], &[0x90, 0x1f, 0]].concat();
+    assert_eq!(bench.stored(NEWEST, b"key"), new);
     let ledger = [2, 0, base.len() as u64, 0].map(u64::to_le_bytes).concat();
     let ledger = [ledger, vec![1]].concat();
     assert_eq!(bench.stored(OWN_TREE, b"compressed values"), ledger);
+
+    let long = noise(5000, 16, 1);
+    bench.put(b"long", &long);
+    let stored = bench.stored(NEWEST, b"long");
+    assert_eq!(stored[..4], [133, 0x88, 0x27, 2]);
+    assert_eq!(zstd::decode_all(&stored[4..]).unwrap(), long);
 }
 
 #[test]
@@ -312,52 +368,42 @@ fn an_encoded_value_with_an_invalid_length_or_header_is_rejected() {
         &[130, 2, 0, 1],
         &[131],
         &[132],
+        &[134, 1, 1],
+        &[136],
     ] {
         assert!(form::parse(claim, |_| ()).is_none(), "{claim:?}");
     }
 }
 
 #[test]
-fn no_damage_of_a_delta_or_a_base_gives_a_wrong_value() {
-    let bench = Bench::on(fuzz::sample().unwrap(), Method::Delta);
-    for (tree, key) in (0..fuzz::PLACES).map(fuzz::place) {
-        let key = &key[..];
-        let whole = bench.stored(tree, key);
-        let mut damaged = Vec::from_iter((1..whole.len()).map(|end| whole[..end].to_vec()));
-        // The first byte is skipped: only the engine's checksum can detect that it was changed.
-        for (at, xor) in (1..whole.len()).flat_map(|at| [(at, 1), (at, 0x80)]) {
-            damaged.push(whole.clone());
-            damaged.last_mut().unwrap()[at] ^= xor;
-        }
-        for bytes in damaged.iter().chain([&whole]) {
-            change(&*bench.engine, |batch| batch.put(tree, key, bytes).unwrap());
-            let reopened = bench.reopened();
-            for (key, value) in (0..).zip(fuzz::values()) {
-                match reopened.get(&[key]) {
-                    Ok(found) => assert_eq!(found, value),
-                    Err(error) => assert!(error.is_damage() && *bytes != whole, "{error}"),
-                }
+fn no_change_of_a_stored_form_reaches_another_key_or_causes_a_panic() {
+    for seed in fuzz::seeds() {
+        assert!(fuzz::read_values(&seed));
+        for at in 1..seed.len() {
+            fuzz::read_values(&seed[..at]);
+            for bit in [1, 0x80] {
+                let mut changed = seed.clone();
+                changed[at] ^= bit;
+                fuzz::read_values(&changed);
             }
         }
     }
 }
 
 #[test]
-fn the_check_lists_the_keys_lost_to_a_corrupt_base_and_they_can_be_overwritten() {
+fn the_check_names_the_key_lost_to_a_corrupt_base_and_it_can_be_overwritten() {
     let bench = Bench::new(Method::Delta);
-    for (key, kind) in [(b"one", 0), (b"two", 0), (b"far", 1)] {
-        bench.put(key, &object(kind, 0));
-    }
+    bench.put_with_base(b"one", &object(0, 0));
+    bench.put_with_base(b"two", &object(0, 0));
     change(&*bench.engine, |batch| {
-        batch.put(OWN_TREE, &bases::key_of(1), b"\0bad").unwrap()
+        batch.put(OWN_TREE, &bases::key_of(1), b"\x84bad").unwrap()
     });
     let error = bench.store.check().unwrap_err().to_string();
-    for part in ["2 values", "\"one\"", "\"two\"", "base 1 is invalid"] {
-        assert!(error.contains(part) && !error.contains("far"), "{error}");
+    for part in ["1 values", "\"one\"", "base 1 is invalid"] {
+        assert!(error.contains(part) && !error.contains("two"), "{error}");
     }
     let bench = bench.reopened();
     bench.put(b"one", &object(0, 1));
-    bench.put(b"two", &object(0, 2));
     bench.store.check().unwrap();
 }
 
@@ -369,12 +415,12 @@ fn no_value_refers_to_a_cached_base_after_a_check_or_a_read_has_found_damage() {
     ];
     for discover in discoveries {
         let bench = Bench::on(Arc::new(Memory::new()), Method::Delta);
-        bench.put(b"cold", &object(0, 0));
+        bench.put_with_base(b"cold", &object(0, 0));
         let bench = bench.reopened();
-        bench.put(b"cached", &object(1, 0));
+        bench.put_with_base(b"cached", &object(1, 0));
         for key in [1, 2].map(bases::key_of) {
             change(&*bench.engine, |batch| {
-                batch.put(OWN_TREE, &key, b"\0bad").unwrap()
+                batch.put(OWN_TREE, &key, b"\x84bad").unwrap()
             });
         }
         discover(&bench);
@@ -386,29 +432,26 @@ fn no_value_refers_to_a_cached_base_after_a_check_or_a_read_has_found_damage() {
 }
 
 #[test]
-fn a_delta_base_from_an_aborted_batch_is_not_reused() {
+fn the_id_of_a_value_in_an_aborted_batch_is_not_reused() {
     let bench = Bench::new(Method::Delta);
     let mut dropped = bench.store.begin().unwrap();
     dropped.put(NEWEST, b"key", &object(0, 0)).unwrap();
     drop(dropped);
-    bench.put(b"other", &object(1, 0));
-    bench.put(b"key", &object(0, 1));
-    assert_eq!(bench.reopened().get(b"key").unwrap(), object(0, 1));
+    let plain = noise(2000, 64, 1);
+    bench.put_with_base(b"key", &plain);
+    assert_eq!(bench.bases(), 1);
+    assert_eq!(bench.get(b"key").unwrap(), plain);
 }
 
 #[test]
-fn a_long_update_keeps_its_base_only_in_a_store_without_history_and_if_a_new_base_is_longer() {
-    let dense = noise(5000, 16, 1);
-    let sparse = noise(200, 16, 1).repeat(25);
-    let tag = Some([7; 16]);
-    for (tag, first, bases) in [(None, &dense, 2), (tag, &dense, 1), (tag, &sparse, 2)] {
-        let second = [&first[..4000], &noise(1000, 16, 2)].concat();
-        let engine = Bench::new(Method::Plain).engine;
-        let store = wrap_as(engine.clone(), Method::Delta, tag).unwrap();
-        let bench = Bench { engine, store };
-        bench.put(b"key", first);
+fn a_long_update_is_a_delta_only_in_a_store_without_history() {
+    let first = noise(5000, 16, 1);
+    let second = [&first[..4000], &noise(1000, 16, 2)].concat();
+    for (tag, bases) in [(None, 0), (Some([7; 16]), 1)] {
+        let bench = Bench::tagged(Bench::new(Method::Plain).engine, Method::Delta, tag);
+        bench.put(b"key", &first);
         bench.put(b"key", &second);
         assert_eq!(bench.bases(), bases);
-        assert_eq!(bench.get(b"key").unwrap(), second);
+        assert_eq!(bench.reopened().get(b"key").unwrap(), second);
     }
 }

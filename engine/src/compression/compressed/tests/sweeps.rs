@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::backend::Original;
 use crate::tuning::SWEEP_STEP_ENTRIES;
 
 #[test]
@@ -21,7 +20,7 @@ fn removing_a_few_long_values_makes_a_sweep_of_bases_due_even_after_a_restart() 
         let bench = Bench::new(Method::Delta);
         for key in 0..1000_u16 {
             let length = if key < 4 { 200_000 } else { 9 };
-            bench.put(&key.to_be_bytes(), &noise(length, 16, key.into()));
+            bench.put_with_base(&key.to_be_bytes(), &noise(length, 16, key.into()));
         }
         assert!(!bench.store.wants_vacuum(true));
         for key in 0..4_u16 {
@@ -39,9 +38,9 @@ fn removing_a_few_long_values_makes_a_sweep_of_bases_due_even_after_a_restart() 
 fn after_large_delta_bases_were_added_overwriting_one_short_value_makes_a_sweep_of_bases_due() {
     let bench = Bench::new(Method::Delta);
     for key in 0..4 {
-        bench.put(&[key], &noise(200_000, 16, key.into()));
+        bench.put_with_base(&[key], &noise(200_000, 16, key.into()));
     }
-    bench.put(b"short", &object(9, 0));
+    bench.put_with_base(b"short", &object(9, 0));
     assert!(!bench.store.wants_vacuum(false));
     bench.put(b"short", b"");
     assert!(bench.store.wants_vacuum(false));
@@ -50,7 +49,7 @@ fn after_large_delta_bases_were_added_overwriting_one_short_value_makes_a_sweep_
 #[test]
 fn a_sweep_that_finds_a_corrupt_value_stops_and_removes_no_delta_base() {
     let bench = Bench::new(Method::Delta);
-    bench.put(b"key", &object(0, 0));
+    bench.put_with_base(b"key", &object(0, 0));
     let whole = bench.stored(NEWEST, b"key");
     change(&*bench.engine, |batch| {
         batch.put(NEWEST, b"key", &whole[..2]).unwrap()
@@ -62,10 +61,11 @@ fn a_sweep_that_finds_a_corrupt_value_stops_and_removes_no_delta_base() {
 
 /// Returns a store whose running sweep has passed the key "a", but has not reached "z". Only "z"
 /// uses the base of object kind 1, and no value uses that of kind 0.
-fn in_the_middle_of_a_sweep() -> Bench {
+fn in_the_middle_of_a_sweep(erases: bool) -> Bench {
     let bench = Bench::new(Method::Delta);
-    bench.put(b"z", &object(0, 0));
-    bench.put(b"z", &object(1, 0));
+    bench.put(b"a", &object(2, 0));
+    bench.put_with_base(b"z", &object(0, 0));
+    bench.put_with_base(b"z", &object(1, 0));
     change(&*bench.store, |batch| {
         for number in 0..2 * SWEEP_STEP_ENTRIES as u32 {
             batch
@@ -73,58 +73,58 @@ fn in_the_middle_of_a_sweep() -> Bench {
                 .unwrap();
         }
     });
-    bench.store.start_vacuum(VacuumExtent::All);
+    if erases {
+        bench.store.start_vacuum(VacuumExtent::All);
+    }
+    bench.start_sweep();
     bench.step();
     bench
 }
 
 #[test]
-fn a_sweep_keeps_a_base_that_a_put_uses_for_an_already_scanned_key() {
-    let bench = in_the_middle_of_a_sweep();
-    bench.put(b"a", &object(0, 1));
+fn a_sweep_keeps_the_base_that_an_already_scanned_key_gets() {
+    let bench = in_the_middle_of_a_sweep(false);
+    bench.put(b"a", &object(2, 1));
     bench.finish_vacuum();
-    assert_eq!(bench.store.value_stats().removed_bases, 0);
-    assert_eq!(bench.reopened().get(b"a").unwrap(), object(0, 1));
+    assert_eq!(bench.store.value_stats().removed_bases, 1);
+    assert_eq!(bench.reopened().get(b"a").unwrap(), object(2, 1));
 }
 
 #[test]
-fn a_sweep_keeps_the_base_of_a_value_that_moves_to_an_already_scanned_key() {
-    let bench = in_the_middle_of_a_sweep();
-    let keep = Keep {
-        tree: NEWEST,
-        key: b"a",
-        head: b"",
-    };
-    change(&*bench.store, |batch| {
-        batch.put_and_keep(NEWEST, b"z", b"", keep).unwrap()
-    });
-    bench.finish_vacuum();
+fn a_value_that_moves_to_the_scanned_history_keeps_its_base_unless_the_sweep_erases_that() {
+    for erases in [false, true] {
+        let bench = in_the_middle_of_a_sweep(erases);
+        bench.update(b"z", b"", b"former");
+        bench.finish_vacuum();
+        assert_eq!(bench.bases(), u64::from(!erases));
+        let read = bench.reopened().store.snapshot().unwrap();
+        assert_eq!(
+            *read.get(HISTORY, b"former").unwrap().unwrap(),
+            object(1, 0)
+        );
+    }
+}
+
+#[test]
+fn a_vacuum_keeps_a_base_exactly_as_long_as_the_store_has_its_version() {
+    let bench = Bench::new(Method::Delta);
+    bench.put(b"key", &object(0, 0));
+    (1..4).for_each(|version| bench.update(b"key", &object(0, version), &[version as u8]));
+    bench.vacuum();
+    assert_eq!(bench.store.value_stats().rebased_values, 0);
     assert_eq!(bench.bases(), 1);
-    assert_eq!(bench.reopened().get(b"a").unwrap(), object(1, 0));
-}
-
-#[test]
-fn a_sweep_for_unused_delta_bases_keeps_that_of_a_value_copied_to_an_already_scanned_key() {
-    let bench = in_the_middle_of_a_sweep();
-    let value = [b"head", &object(1, 0)[..]].concat();
-    let original = Original {
-        tree: NEWEST,
-        key: b"z",
-        length: value.len() - 4,
-    };
-    let stored = bench.stored(NEWEST, b"z");
     change(&*bench.store, |batch| {
-        batch.put_copy(NEWEST, b"a", &value, original).unwrap();
-        batch.delete(NEWEST, b"z").unwrap();
+        batch.delete(HISTORY, &[1]).unwrap();
     });
-    bench.finish_vacuum();
-    assert!(bench.stored(NEWEST, b"a").ends_with(&stored));
-    assert_eq!(bench.reopened().get(b"a").unwrap(), value);
+    bench.vacuum();
+    assert_eq!(bench.store.value_stats().rebased_values, 3);
+    assert_eq!(bench.bases(), 0);
+    assert_eq!(bench.reopened().get(b"key").unwrap(), object(0, 3));
 }
 
 #[test]
 fn a_sweep_keeps_the_base_of_a_value_whose_deletion_was_aborted() {
-    let bench = in_the_middle_of_a_sweep();
+    let bench = in_the_middle_of_a_sweep(false);
     let mut dropped = bench.store.begin().unwrap();
     dropped.delete(NEWEST, b"z").unwrap();
     dropped.vacuum_step().unwrap();
@@ -136,8 +136,8 @@ fn a_sweep_keeps_the_base_of_a_value_whose_deletion_was_aborted() {
 
 #[test]
 fn a_vacuum_requested_during_a_sweep_of_bases_runs_another_sweep() {
-    let bench = in_the_middle_of_a_sweep();
-    bench.put(b"a", &object(2, 0));
+    let bench = in_the_middle_of_a_sweep(false);
+    bench.put(b"a", &object(2, 1));
     change(&*bench.store, |batch| {
         batch.delete_range(NEWEST, ALL_KEYS).unwrap();
     });
@@ -156,7 +156,7 @@ fn the_number_of_delta_bases_stays_bounded_under_steady_writes() {
         change(&*bench.store, |batch| {
             for key in 0..100_u8 {
                 let value = object(u64::from(round) << 8 | u64::from(key), 0);
-                batch.put(NEWEST, &[key], &value).unwrap();
+                (0..2).for_each(|_| batch.put(NEWEST, &[key], &value).unwrap());
                 // New keys keep appearing ahead of the sweep.
                 batch
                     .put(HISTORY, &[&round.to_be_bytes()[..], &[key]].concat(), b"")
@@ -186,9 +186,9 @@ fn random_changes_and_sweeps_lose_no_value() {
             let mut changed = model.clone();
             let mut batch = bench.store.begin().unwrap();
             for _ in 0..rng.below(40) {
-                let key = (rng.below(800) as u16).to_be_bytes();
-                let mut value = object(round / 10 + rng.below(3), rng.next_u64());
-                value.truncate(200 + rng.below(1800) as usize);
+                let key = (rng.below(100) as u16).to_be_bytes();
+                let mut value = object(round / 20, rng.next_u64());
+                value.truncate(1700 + rng.below(300) as usize);
                 match rng.below(8) {
                     0 => _ = batch.vacuum_step().unwrap(),
                     1 => {
@@ -229,7 +229,10 @@ fn random_changes_and_sweeps_lose_no_value() {
             } else {
                 drop(batch);
             }
-            bench.store.start_vacuum(VacuumExtent::All);
+            if rng.chance(50) {
+                bench.store.start_vacuum(VacuumExtent::All);
+            }
+            bench.start_sweep();
             if rng.chance(5) {
                 removed += bench.store.value_stats().removed_bases;
                 bench = bench.reopened();
@@ -254,13 +257,13 @@ fn a_vacuum_gathers_single_pages_to_make_room_for_the_values_at_the_end() {
     let bench = Bench::new(Method::Plain);
     let keys = || (0..2048_u16).map(u16::to_be_bytes);
     change(&*bench.store, |batch| {
-        keys().for_each(|key| batch.put_apart(HISTORY, &key, &[1; 100]).unwrap());
+        keys().for_each(|key| batch.put_apart(PLAIN_TREE, &key, &[1; 100]).unwrap());
         keys().for_each(|key| batch.put(NEWEST, &key, &[2; 3000]).unwrap());
     });
     bench.store.checkpoint().unwrap();
     change(&*bench.store, |batch| {
         for key in keys().filter(|key| key[1] % 12 != 0) {
-            batch.delete(HISTORY, &key).unwrap();
+            batch.delete(PLAIN_TREE, &key).unwrap();
         }
     });
     bench.store.checkpoint().unwrap();

@@ -1,15 +1,16 @@
 //! The writer's part in a [sweep](crate::compression::compressed::sweep) of unused bases: it marks the
 //! bases that it uses, runs the steps, and makes the writes that they ask for.
 
-use std::borrow::Cow;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::{CompressedBatch, Writer};
-use crate::backend::{Result, TreeId, VacuumExtent};
+use crate::backend::{Read, Result, TreeId, VacuumExtent};
 use crate::compression::compressed::bases::{self, BaseId};
+use crate::compression::compressed::read::Shape;
 use crate::compression::compressed::sweep::{Findings, Marks, Place};
-use crate::compression::compressed::{Engine, OWN_TREE};
+use crate::compression::compressed::{Engine, OWN_TREE, shared_bases};
 use crate::threads::lock;
-use crate::tuning::{CONVERSION_ROOM_PERCENT, MAX_SWEEP_STEP_PUTS, SWEEP_STEP_ENTRIES};
+use crate::tuning::{MAX_SWEEP_STEP_PUTS, SWEEP_SPARE_BYTES, SWEEP_STEP_ENTRIES};
 
 /// A running sweep of unused bases.
 pub(super) struct Sweep {
@@ -21,33 +22,48 @@ pub(super) struct Sweep {
     puts: usize,
     /// Whether to start the engine's vacuum of all free space when this sweep has finished.
     then_vacuum: bool,
-    /// Whether an older store stays without its headers and copies, because they might fill the disk.
-    postpones_conversion: bool,
+    /// Number of values that still depend on a removed version or on a shared base.
+    left_stale: u64,
 }
 
 impl Writer {
     /// Records the progress that a published batch has made, and finishes the sweep at its end.
     pub(super) fn advance_sweep(&mut self, engine: &Engine, place: Place) {
-        if place.is_end() {
-            tracing::debug!("sweep of bases: finished");
-            // The vacuum starts before the sweep is marked as finished, so that `vacuums` is never
-            // false between the two.
-            if self.sweep.take().is_some_and(|sweep| sweep.then_vacuum) {
-                engine.inner.start_vacuum(VacuumExtent::All);
+        if !place.is_end() {
+            if let Some(sweep) = &mut self.sweep {
+                sweep.place = place;
             }
-            lock(&engine.sweeps).is_running = false;
-        } else if let Some(sweep) = &mut self.sweep {
-            sweep.place = place;
+            return;
         }
+        tracing::debug!("sweep of bases: finished");
+        // The vacuum starts before the sweep is marked as finished, so that `vacuums` is never
+        // false between the two.
+        if let Some(sweep) = self.sweep.take().filter(|sweep| sweep.then_vacuum) {
+            if sweep.left_stale > 0 {
+                tracing::warn!(
+                    "vacuum: {} values keep the bytes of removed versions, because they are damaged \
+                     or the disk is full; run it again later",
+                    sweep.left_stale
+                );
+            }
+            engine.inner.start_vacuum(VacuumExtent::All);
+        }
+        lock(&engine.sweeps).is_running = false;
     }
 }
 
 impl CompressedBatch<'_> {
-    /// Keeps the running sweep from removing a base.
-    pub(super) fn mark(&mut self, base: Option<BaseId>) {
-        if let Some((sweep, base)) = self.writer.sweep.as_mut().zip(base) {
-            sweep.marks.add(base, 0);
+    /// Keeps the running sweep from removing a new base.
+    pub(super) fn mark(&mut self, base: BaseId) {
+        if let Some(sweep) = &mut self.writer.sweep {
+            sweep.marks.add(base);
         }
+    }
+
+    /// Keeps the running sweep from removing the base of a value. Returns false instead if the
+    /// sweep is to erase that base.
+    pub(super) fn admit(&mut self, shape: Shape) -> bool {
+        (self.writer.sweep.as_mut()).is_none_or(|sweep| sweep.marks.admit(shape))
     }
 
     /// Counts a put for the running sweep, whose next steps then scan more entries to keep up.
@@ -68,73 +84,76 @@ impl CompressedBatch<'_> {
         let puts = sweep.puts.min(MAX_SWEEP_STEP_PUTS);
         sweep.puts -= puts;
         let budget = SWEEP_STEP_ENTRIES + 2 * puts;
-        let has_room = !self.engine.inner.lacks_room();
-        let may_grow = has_room && !sweep.postpones_conversion;
-        place.adds_headers &= self.keeps_headers && may_grow;
-        place.repairs = has_room && self.engine.findings() > 0;
         let findings = match place.step(&self.store, &mut sweep.marks, budget) {
             Err(error) if error.is_damage() => {
                 tracing::warn!("keeping the bases that no value may need: {error}");
                 place.give_up();
-                Findings::default()
+                self.place = Some(place);
+                return Ok(false);
             }
             findings => findings?,
         };
-        for (tree, key) in findings.doubtful {
-            place.adds_headers &= self.put_again(tree, &key, place.adds_headers)?;
+        let keeps_shared = sweep.marks.keeps_shared;
+        let Findings { stale, unused } = findings;
+        for (tree, key, shape) in stale {
+            place.adds_headers &= self.encode_again(tree, &key, shape)?;
         }
-        for (id, keys) in findings.shared.into_iter().filter(|_| may_grow) {
-            self.copy_base(id, keys)?;
-        }
-        self.store.inner.use_reserve();
-        for id in findings.unused {
+        for id in unused {
+            self.store.inner.use_reserve();
             self.store.inner.delete(OWN_TREE, &bases::key_of(id))?;
-            let copy = bases::key_of_copy(id);
-            if matches!(self.store.inner.peek(OWN_TREE, &copy), Ok(Some(_))) {
-                self.store.inner.delete(OWN_TREE, &copy)?;
-            }
             self.store.layer.cache.remove(id);
             self.removed_bases += 1;
         }
         let has_ended = place.is_end();
+        if has_ended {
+            place.kept_bytes += self.sweep_shared_bases(keeps_shared)?;
+        }
         self.place = Some(place);
         Ok(!has_ended)
     }
 
-    /// Puts the stored form of a value or a base again if its page is damaged, or if it
-    /// `lacks_header`. Returns false if it is lost.
-    fn put_again(&mut self, tree: TreeId, key: &[u8], lacks_header: bool) -> Result<bool> {
-        let store = &self.store;
-        let stored = match store.inner.get(tree, key) {
-            Ok(_) if !lacks_header => return Ok(true),
-            Ok(stored) => stored.map(Cow::into_owned),
-            Err(_) => match bases::id_of(key).filter(|_| tree == OWN_TREE) {
-                Some(id) => store.layer.cache.intact_form(&*store.inner, id),
-                None => store.salvage(tree, key),
-            },
+    /// Removes the shared bases unless a value needs one. Returns the bytes of those that stay.
+    fn sweep_shared_bases(&mut self, is_needed: bool) -> Result<u64> {
+        let inner = &mut self.store.inner;
+        let shared = match inner.sums(OWN_TREE, shared_bases::KEYS) {
+            Err(error) if error.is_damage() => return Ok(0),
+            sums => sums?,
         };
-        let is_copy =
-            tree == OWN_TREE && bases::id_of(key).is_some_and(|id| key == bases::key_of_copy(id));
-        match stored {
-            Some(stored) if is_copy => self.store.inner.put_apart(tree, key, &stored)?,
-            Some(stored) => self.store.inner.put(tree, key, &stored)?,
-            None => return Ok(false),
+        if is_needed || shared.entries == 0 {
+            return Ok(shared.bytes);
         }
-        Ok(true)
+        inner.use_reserve();
+        self.removed_bases += inner.delete_range(OWN_TREE, shared_bases::KEYS)?;
+        Ok(0)
     }
 
-    /// Returns whether the disk has room to write all values again. Warns if it has not.
-    fn has_room_to_convert(&self) -> bool {
-        let inner = &self.engine.inner;
-        let needed = inner.stats().used_bytes * CONVERSION_ROOM_PERCENT / 100;
-        let has_room = !self.keeps_headers || inner.free_bytes() >= needed;
-        if !has_room {
-            tracing::warn!(
-                "postponing the conversion of the store's deltas: free {} MB on its disk, and restart or defragment",
-                needed.div_ceil(1_000_000)
-            );
+    /// Stores the value of `key` without its present base. Returns false, and keeps that base, if
+    /// the value is damaged or the disk is full.
+    pub(super) fn encode_again(&mut self, tree: TreeId, key: &[u8], shape: Shape) -> Result<bool> {
+        let value = match self.store.get(tree, key) {
+            Ok(value) => value.unwrap_or_default().into_owned(),
+            Err(error) if error.is_damage() => return Ok(self.leave_stale(shape)),
+            Err(error) => return Err(error),
+        };
+        match self.store.inner.reserve(value.len() + SWEEP_SPARE_BYTES) {
+            Err(error) if error.is_no_space() => return Ok(self.leave_stale(shape)),
+            reserved => reserved?,
         }
-        has_room
+        let counters = &self.engine.layer.counters;
+        counters.rebased_values.fetch_add(1, Relaxed);
+        let was_hurried = std::mem::take(&mut self.is_hurried);
+        let put = self.put_after_predecessor(tree, key, &value);
+        self.is_hurried = was_hurried;
+        put.map(|()| true)
+    }
+
+    #[cold]
+    fn leave_stale(&mut self, shape: Shape) -> bool {
+        if let Some(sweep) = &mut self.writer.sweep {
+            sweep.marks.keep(shape);
+            sweep.left_stale += 1;
+        }
+        false
     }
 
     /// Begins a sweep if one is requested, and none is under way.
@@ -144,14 +163,15 @@ impl CompressedBatch<'_> {
             return;
         }
         sweeps.is_running = true;
-        sweeps.has_begun = true;
-        let place = Place::new(&self.ledger.unwrap_or_default());
+        let erases = std::mem::take(&mut sweeps.then_vacuum);
+        let ledger = self.ledger.unwrap_or_default();
+        let adds_headers = erases && self.keeps_headers && !ledger.has_plain_sums;
         self.writer.sweep = Some(Sweep {
-            postpones_conversion: place.adds_headers && !self.has_room_to_convert(),
-            place,
-            marks: Marks::default(),
+            place: Place::new(&ledger, adds_headers),
+            marks: Marks::new(ledger.next_id, erases),
             puts: 0,
-            then_vacuum: std::mem::take(&mut sweeps.then_vacuum),
+            then_vacuum: erases,
+            left_stale: 0,
         });
     }
 }

@@ -40,6 +40,8 @@ pub(super) fn storage(page: &mut Page, service: &Service) {
             "Puts applied in place, without copying a leaf page.";
         counter "varve_store_deltas_total" = values.deltas,
             "Values that were stored as their difference from a base.";
+        counter "varve_store_packed_values_total" = values.packed_values,
+            "Values that were compressed alone.";
         gauge "varve_store_base_bytes" = values.base_bytes,
             "Stored bytes of delta compression bases.";
         counter "varve_store_removed_bases_total" = values.removed_bases,
