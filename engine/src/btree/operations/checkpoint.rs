@@ -100,7 +100,7 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
         end,
         directory: free_map.directory.first().copied(),
         segments: free_map.table.first().copied(),
-        is_version_2: false,
+        older_version: None,
     };
     free_map.write(page_file, state.number, &last.free_map);
     let map_pages = free_map.replaced_by(&last.free_map);

@@ -2,8 +2,8 @@
 //!
 //! Each checkpoint writes one of the pages 0 and 1, and then the same state to the other. The valid
 //! page with the higher sequence number is the current one. All fields lie in the first 512 bytes:
-//! a sector, which disks write completely or not at all. A store has format version 3 until
-//! a cell has a count, and then version 4. Version 2 is version 3 without value segments. A file of version 2 may have a second such sector in the older page, which is
+//! a sector, which disks write completely or not at all. Each checkpoint writes format
+//! version 5. Version 4 lacks the checksums of entries, and version 3 also lacks counts. Version 2 is version 3 without value segments. A file of version 2 may have a second such sector in the older page, which is
 //! ignored.
 //!
 //! | offset | bytes | field |
@@ -30,7 +30,8 @@ use crate::backend::{Applied, MAX_TREES};
 pub(crate) const META_PAGES: u64 = 2;
 
 pub(crate) const MAGIC: [u8; 8] = *b"VARVEBT\0";
-const VERSION: u32 = 4;
+const VERSION: u32 = 5;
+const VERSION_WITH_COUNTS: u32 = 4;
 const OLDEST_VERSION: u32 = 2;
 pub(crate) const SECTOR_BYTES: usize = 512;
 const ROOTS: usize = 64;
@@ -50,8 +51,8 @@ pub(crate) struct Meta {
     pub(crate) directory: Option<PageNumber>,
     /// Page number at which the table of value-log segments begins.
     pub(crate) segments: Option<PageNumber>,
-    /// Whether this meta page has the older file format 2. The first checkpoint upgrades the file.
-    pub(crate) is_version_2: bool,
+    /// The format version of this meta page, if it is an older one. The first checkpoint upgrades the file.
+    pub(crate) older_version: Option<u32>,
 }
 
 /// The result of reading a meta page.
@@ -92,10 +93,7 @@ impl Meta {
     pub(crate) fn encode(&self) -> [u8; PAGE_BYTES] {
         let mut bytes = [0; PAGE_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
-        let version = match self.state.saved_bytes {
-            Some(_) => VERSION,
-            None => OLDEST_VERSION + u32::from(!self.is_version_2),
-        };
+        let version = self.older_version.unwrap_or(VERSION);
         bytes[8..12].copy_from_slice(&version.to_le_bytes());
         bytes[12..16].copy_from_slice(&(PAGE_BYTES as u32).to_le_bytes());
         let state = &self.state;
@@ -179,7 +177,7 @@ impl Meta {
             end: next(),
             directory: PageNumber::decode(next()),
             segments: None,
-            is_version_2: u32_at(8) == OLDEST_VERSION,
+            older_version: Some(u32_at(8)).filter(|version| *version < VERSION),
         };
         for root in &mut meta.state.roots {
             root.page = PageNumber::decode(next());
@@ -187,7 +185,7 @@ impl Meta {
             root.sums.bytes = next();
         }
         meta.segments = PageNumber::decode(next());
-        meta.state.saved_bytes = (u32_at(8) == VERSION).then(|| next().cast_signed());
+        meta.state.saved_bytes = (u32_at(8) >= VERSION_WITH_COUNTS).then(|| next().cast_signed());
         if meta.page() == page {
             FoundMeta::Valid(Box::new(meta))
         } else {

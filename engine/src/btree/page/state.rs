@@ -19,7 +19,7 @@ pub(crate) struct StoreState {
     /// The last log entry that is applied.
     pub(crate) applied: Applied,
     pub(crate) roots: [Root; MAX_TREES],
-    /// By how many bytes the sums of the roots exceed the stored bytes. `None` if no cell has ever
-    /// had a [`Count`](super::Count).
+    /// By how many bytes the sums of the roots exceed the stored bytes. `None` only if no cell has
+    /// ever had a [`Count`](super::Count).
     pub(crate) saved_bytes: Option<i64>,
 }
