@@ -51,6 +51,9 @@ const CELL_LENGTH_BYTES: usize = 2;
 /// The page-header flag that says that a value in the page's subtree is stored outside its leaf. It may
 /// outlive the last such value until the page is rebuilt.
 pub(crate) const FLAG_OVERFLOW: u16 = 1;
+/// The page-header flag of a leaf or branch that is wholly of format version 5: each of its entries
+/// has a checksum, and its unused bytes are zero.
+const FLAG_CURRENT: u16 = 2;
 
 pub(crate) const CRC_BYTES: usize = 4;
 pub(super) const KIND: usize = 4;
@@ -144,16 +147,16 @@ impl TreePage {
         &mut self.rest.get_mut()[range.start - CRC_BYTES..range.end - CRC_BYTES]
     }
 
-    /// Reads eight bytes that may be changing concurrently. Loads each byte separately, because
+    /// Reads bytes that may be changing concurrently. Loads each byte separately, because
     /// cells are not aligned.
     #[inline]
-    pub(crate) fn load_word(&self, at: usize) -> u64 {
-        let cells = self.cells(at..at + 8);
-        u64::from_le_bytes(std::array::from_fn(|at| cells[at].load(Ordering::Relaxed)))
+    pub(crate) fn load<const N: usize>(&self, at: usize) -> [u8; N] {
+        let cells = self.cells(at..at + N);
+        std::array::from_fn(|at| cells[at].load(Ordering::Relaxed))
     }
 
-    pub(crate) fn store_word(&self, at: usize, word: u64) {
-        for (cell, byte) in self.cells(at..at + 8).iter().zip(word.to_le_bytes()) {
+    pub(crate) fn store<const N: usize>(&self, at: usize, bytes: [u8; N]) {
+        for (cell, byte) in self.cells(at..at + N).iter().zip(bytes) {
             cell.store(byte, Ordering::Relaxed);
         }
     }
@@ -178,11 +181,13 @@ impl TreePage {
         self.set_u16(HEAP, PAGE_BYTES as u16);
         self.set_u16(GARBAGE, 0);
         self.set_u16(PREFIX, 0);
-        self.set_u16(FLAGS, 0);
+        let is_slotted = matches!(kind, Kind::Leaf | Kind::Branch);
+        self.set_u16(FLAGS, if is_slotted { FLAG_CURRENT } else { 0 });
+        self.body_mut().fill(0);
     }
 
     /// Copies the content of `from`, a page of a tree. This page keeps its own checksum, birth
-    /// state and page number, and the free bytes between slots and cells are not copied.
+    /// state and page number, and the free bytes between slots and cells become zero.
     pub(crate) fn copy_content(&mut self, from: &TreePage) {
         let heap = from.heap();
         let slots_end = heap - from.contiguous_free();
@@ -190,9 +195,12 @@ impl TreePage {
             self.span_mut(range.clone())
                 .copy_from_slice(from.span(range));
         }
+        self.span_mut(slots_end..heap).fill(0);
     }
 
+    /// Makes this a new page, which has no checksum yet.
     pub(crate) fn identify(&mut self, birth: StateNumber, number: PageNumber) {
+        *self.crc.get_mut() = 0;
         self.set_u64(BIRTH, birth.0);
         self.set_u64(NUMBER, number.0);
     }
@@ -282,6 +290,17 @@ impl TreePage {
         self.set_u16(FLAGS, flags);
     }
 
+    /// Returns whether this page has the [`FLAG_CURRENT`].
+    #[inline]
+    pub(crate) fn is_current(&self) -> bool {
+        self.u16_at(FLAGS) & FLAG_CURRENT != 0
+    }
+
+    pub(super) fn clear_current(&mut self) {
+        let flags = self.u16_at(FLAGS) & !FLAG_CURRENT;
+        self.set_u16(FLAGS, flags);
+    }
+
     pub(crate) fn birth(&self) -> StateNumber {
         StateNumber(self.u64_at(BIRTH))
     }
@@ -293,6 +312,13 @@ impl TreePage {
     /// Computes the checksum of the page.
     pub(crate) fn checksum(&self) -> u32 {
         crc32c::crc32c(self.span(CRC_BYTES..PAGE_BYTES))
+    }
+
+    /// Returns whether a checkpoint has given the page a checksum, and the page no longer matches it.
+    #[cold]
+    pub(crate) fn contradicts_its_checksum(&self) -> bool {
+        let stored = self.stored_checksum();
+        stored != 0 && stored != self.checksum()
     }
 
     /// Computes the checksum of the overflow run that starts here and holds `value`.

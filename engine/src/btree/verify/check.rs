@@ -206,7 +206,12 @@ impl<'v> Checker<'v> {
             return Err(self.wrong(page.number(), "has long values, but not the overflow flag"));
         }
         self.saved_bytes += page.saved_bytes(0..page.count());
-        for (_, long) in page.long_values() {
+        for slot in 0..page.count() {
+            let entry = page.entry(slot);
+            let (_, bytes) = self.view.parts(&joined(page.key_parts(slot)), &entry)?;
+            let Some(long) = entry.value.outside() else {
+                continue;
+            };
             if let Place::Segment(position) = long.place {
                 if position.end() > self.segments.get(position.segment()).length.into() {
                     return Err(
@@ -215,18 +220,10 @@ impl<'v> Checker<'v> {
                 }
                 self.live[position.segment()] += position.len();
             }
-            let has_right_copy = self.view.bytes(long.place)?.starts_with(long.copied());
-            match long.place {
-                Place::Run(run) => self.run(run, page.birth())?,
-                // The value may be the damaged one of the two.
-                Place::Segment(position) if !has_right_copy => {
-                    let index = position.segment();
-                    self.page_file
-                        .check_segment(index, self.segments.get(index))?;
-                }
-                Place::Segment(_) => {}
+            if let Place::Run(run) = long.place {
+                self.run(run, page.birth())?;
             }
-            if !has_right_copy {
+            if !bytes.starts_with(long.copied()) {
                 let what = "has a wrong copy of the start of a long value";
                 return Err(self.wrong(page.number(), what));
             }
@@ -238,11 +235,6 @@ impl<'v> Checker<'v> {
     fn run(&mut self, run: OverflowRef, leaf_birth: StateNumber) -> Result<()> {
         let first = self.view.run(run)?;
         self.identity(first, run.page, leaf_birth)?;
-        let durable = first.birth() <= self.durable;
-        if durable && first.stored_checksum() != self.view.run_checksum(run)? {
-            self.page_file.condemn(run.page);
-            return Err(self.wrong(run.page, "starts a run with a wrong checksum"));
-        }
         self.report.pages += run.pages();
         self.mark(Place::Run(run).pages())
     }

@@ -52,7 +52,10 @@ fn exercise(page: &mut TreePage, key: &[u8]) {
             );
             let mut payload = vec![0; long.encoded_len(&[])];
             long.encode(&[], &mut payload);
-            assert_eq!(LongValue::decode(&payload), Some(long));
+            assert_eq!(
+                LongValue::decode(&payload, long.checksum.is_some()),
+                Some(long)
+            );
         }
     } else {
         return;

@@ -149,7 +149,6 @@ impl Scrubber<'_> {
             Ok(()) => self.page_file.damaged(first, CHANGED_IN_MEMORY),
             Err(what) => self.page_file.damaged(first, what),
         };
-        (self.page_file).condemn_segment(first.group(), segment, Some(on_disk));
         self.step.damage.push(error);
     }
 
