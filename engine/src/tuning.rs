@@ -153,12 +153,9 @@ pub(crate) const REPEATED_REPLAY_BYTES: u64 = 1 << 20;
 /// Margin in bytes for vacuuming an embedded store on close: it is vacuumed if its value-log garbage exceeds
 /// its live data by more than this.
 pub(crate) const CLOSING_DEAD_BYTES: u64 = scaled(1 << 20, 16 << 10);
-/// Number of expected writes per value-log segment above which the values to be overwritten are read and
-/// verified a whole segment at a time. Large reads are faster on cloud volumes, which mainly limit IOPS.
+/// Number of expected writes per value-log segment above which the values to be overwritten are read
+/// a whole segment at a time. Large reads are faster on cloud volumes, which mainly limit IOPS.
 pub(crate) const DENSE_WRITES_PER_SEGMENT: u64 = 4;
-/// Limit on consecutive full value-log segments found without per-page checksums. Beyond it, the store is
-/// assumed to come from a release that wrote none, and read-ahead fetches whole segments to verify them.
-pub(crate) const MAX_MISSING_TRAILERS: u32 = 4;
 
 // ---- The warm-up of a cold store (`papers/engine.md`) ----
 

@@ -267,8 +267,4 @@ impl Backend for Btree {
     fn damage(&self) -> Damage {
         self.store.page_file().damage_log().damage()
     }
-
-    fn suspect_damage(&self) {
-        self.store.space().suspect_damage();
-    }
 }

@@ -292,7 +292,7 @@ fn a_store_with_one_meta_page_of_a_newer_format_is_rejected_and_left_unchanged()
         let mut page = [0; PAGE_BYTES];
         let offset = newer * PAGE_BYTES as u64;
         file.read_exact_at(&mut page, offset).expect("read");
-        page[8] = 5;
+        page[8] = 6;
         let crc = crc32c::crc32c(&page[..508]);
         page[508..512].copy_from_slice(&crc.to_le_bytes());
         file.write_at(&page, offset).expect("written");
@@ -301,7 +301,7 @@ fn a_store_with_one_meta_page_of_a_newer_format_is_rejected_and_left_unchanged()
         assert!(matches!(error, BackendError::Version { .. }), "{error}");
         let text = error.to_string();
         assert!(
-            text.contains("version 5, this program reads versions 2 to 4"),
+            text.contains("version 6, this program reads versions 2 to 5"),
             "{text}"
         );
         assert_eq!(bytes_of(&disk), before);

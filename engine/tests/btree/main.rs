@@ -10,6 +10,7 @@ use varve_engine::disk::{Disk, SimDisk};
 
 mod address_space;
 mod bulk;
+mod checksums;
 mod cold;
 mod crash;
 mod damage;
@@ -22,7 +23,6 @@ mod large_pages;
 mod pace;
 mod readers;
 mod scrub;
-mod trailers;
 mod vacuum;
 mod values;
 

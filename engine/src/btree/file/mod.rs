@@ -4,11 +4,12 @@
 mod cache_hints;
 mod memory_lock;
 mod misses;
+mod old_entries;
 mod page_bits;
 mod page_file;
 mod published_states;
 mod residency;
-mod value_checks;
+mod values;
 mod view;
 
 pub(super) use self::cache_hints::{PAGE_LINES, SLOT_LINES, prefetch_cells};

@@ -12,8 +12,7 @@
 //!   one. Older maps show the same pages and stay, because readers may point into them.
 //! - A page that was in the file when it was opened is verified before its first use. Its bit
 //!   in `verified` is set after that. New pages get their bit at once. A page that is found
-//!   damaged later loses its bit, so that further reads fail. `value_checks.rs` does the same for
-//!   the pages of segments.
+//!   damaged later loses its bit, so that further reads fail.
 #![allow(unsafe_code)] // pages are shared memory; the protocol above guards them
 
 use std::collections::BTreeSet;
@@ -21,7 +20,7 @@ use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use rustc_hash::FxHashSet;
@@ -29,7 +28,6 @@ use rustc_hash::FxHashSet;
 use super::misses::Misses;
 use super::page_bits::PageBits;
 use super::published_states::Pin;
-use super::value_checks::ValueChecks;
 use super::view::{StateView, ViewSource};
 use crate::activity::Activity;
 use crate::backend::{BackendError, DamageLog, Result};
@@ -71,7 +69,11 @@ pub(crate) struct PageFile {
     /// One bit per page outside the value log, set if the page has been verified or was written since the
     /// store was opened.
     verified: PageBits,
-    pub(super) checks: ValueChecks,
+    /// One bit per page, set if an overflow run that starts there was read or written since the store
+    /// was opened, and so is probably in memory.
+    read_runs: PageBits,
+    /// Whether most values are about to be read, so that reading whole segments ahead is cheaper.
+    pub(super) is_dense: AtomicBool,
     /// The number of the state at which the store was opened. A page that predates the open but has
     /// a later birth (creating state) is corrupt.
     opened: StateNumber,
@@ -85,7 +87,7 @@ pub(crate) struct PageFile {
     split_groups: Mutex<FxHashSet<usize>>,
     /// Numbers of the pages that were found corrupt after their first use. Reading one fails until it is
     /// rewritten.
-    pub(super) condemned: Mutex<BTreeSet<PageNumber>>,
+    condemned: Mutex<BTreeSet<PageNumber>>,
     /// Damaged pages found so far.
     damage: DamageLog,
     pub(crate) misses: Misses,
@@ -158,7 +160,8 @@ impl PageFile {
             length: Mutex::default(),
             outgrown: Mutex::default(),
             verified: PageBits::new(capacity),
-            checks: ValueChecks::new(capacity),
+            read_runs: PageBits::new(capacity),
+            is_dense: AtomicBool::new(false),
             opened,
             shared_disk: None,
             opened_segments: Arc::default(),
@@ -388,21 +391,19 @@ impl PageFile {
 
     /// Writes to the unused end of a value segment.
     pub(crate) fn write_values(&self, offset: u64, bytes: &[u8]) -> Result<()> {
-        if offset.is_multiple_of(SEGMENT_BYTES) {
-            let segment = extent_of((offset / SEGMENT_BYTES) as usize);
-            self.checks.verified.insert(segment);
-        }
         self.file.write_at(bytes, offset).map_err(disk_error)
     }
 
     /// Writes `value` and its checksum to the free run of pages at `number`. Uses file writes
     /// of whole pages: through the map each page would fault, and the kernel would read or
-    /// clear it first.
+    /// clear it first. The run gets a wrong checksum unless it `is_intact`, so that the scrub
+    /// keeps reporting it.
     pub(crate) fn write_run(
         &self,
         token: &BatchToken,
         number: PageNumber,
         value: &[u8],
+        is_intact: bool,
     ) -> Result<()> {
         let pages = run_pages(value.len());
         assert!(
@@ -412,7 +413,8 @@ impl PageFile {
             }),
             "run {number} ends beyond the file"
         );
-        let head = page::run_head(token.birth, number, value);
+        let mut head = page::run_head(token.birth, number, value);
+        head[0] ^= u8::from(!is_intact);
         let mut part = Vec::with_capacity(RUN_PART_BYTES.min(pages as usize * PAGE_BYTES));
         part.extend_from_slice(&head);
         let mut rest = value;
@@ -430,7 +432,15 @@ impl PageFile {
             part.clear();
         }
         self.set_verified(number);
+        self.read_runs.insert(Extent::one(number));
         Ok(())
+    }
+
+    /// Returns whether this is the first read of the overflow run at page `number`.
+    pub(super) fn is_run_unread(&self, number: PageNumber) -> bool {
+        let is_unread = !self.read_runs.contains(Extent::one(number));
+        self.read_runs.insert(Extent::one(number));
+        is_unread
     }
 
     /// Writes zeroes to the free page `number` if it is not in memory. Otherwise the first write
@@ -463,11 +473,10 @@ impl PageFile {
         self.verified.insert(Extent::one(number));
     }
 
-    /// Verifies a page before its first use. If `run` is set, the page must be the start of an
-    /// overflow run.
+    /// Verifies a page before its first use.
     #[cold]
-    pub(super) fn verify(&self, number: PageNumber, run: bool) -> Result<()> {
-        let kind = self.checked(number, run)?.kind();
+    pub(super) fn verify(&self, number: PageNumber) -> Result<()> {
+        let kind = self.checked(number)?.kind();
         if matches!(kind, Some(Kind::Bitmap | Kind::Directory)) {
             // A page of the free map must not be marked as verified: it has no slot array, and tree
             // readers trust the slot array of any verified page.
@@ -478,9 +487,9 @@ impl PageFile {
     }
 
     /// Returns a page that already existed when the store was opened. Fails if the page is corrupt.
-    pub(super) fn checked(&self, number: PageNumber, run: bool) -> Result<&TreePage> {
+    pub(super) fn checked(&self, number: PageNumber) -> Result<&TreePage> {
         self.check_condemned(number)?;
-        let page = self.check(number, run);
+        let page = self.check(number, false);
         let page = page.map_err(|what| self.damaged(number, what))?;
         if page.birth() > self.opened {
             let what = format!(
@@ -493,7 +502,7 @@ impl PageFile {
         Ok(page)
     }
 
-    pub(super) fn check_condemned(&self, number: PageNumber) -> Result<()> {
+    fn check_condemned(&self, number: PageNumber) -> Result<()> {
         if lock(&self.condemned).contains(&number) {
             Err(self.damaged(number, "was found damaged before"))
         } else {
@@ -501,23 +510,38 @@ impl PageFile {
         }
     }
 
-    /// Returns `length` bytes at a file offset in a value segment. They must be published values of
-    /// the caller's store state, or the checksum trailer of a segment that was full when the store
-    /// was opened. Fails if the segment lies beyond the end of the file.
+    /// Returns `length` bytes of values at a file offset. They must be published values of the
+    /// caller's store state, or the trailer of a segment that was full when the store was opened.
+    /// Fails if they lie beyond the end of the file.
     #[inline]
     pub(super) fn values(&self, offset: u64, length: usize) -> Result<&[u8]> {
-        let segment = extent_of((offset / SEGMENT_BYTES) as usize);
-        if !self.contains(segment) {
+        if offset + length as u64 > self.end() * PAGE_BYTES as u64 {
+            let segment = extent_of((offset / SEGMENT_BYTES) as usize);
             return Err(self.damaged(segment.page, PageDamage::Missing));
         }
         let start = self
             .address(PageNumber(0))
             .cast::<u8>()
             .wrapping_add(offset as usize);
-        // SAFETY: positions and lengths end inside their segment, which is inside the file. Its
-        // published bytes do not change while a state has it, and nothing is written to a segment
-        // that was full when the store was opened.
+        // SAFETY: the bytes are inside the file. Published values do not change while a state has
+        // them, and no value is appended to a segment that was full when the store was opened.
         Ok(unsafe { std::slice::from_raw_parts(start, length) })
+    }
+
+    /// Returns all values of a segment of a pinned state.
+    pub(super) fn content(&self, index: usize, segment: Segment) -> Result<&[u8]> {
+        self.values(index as u64 * SEGMENT_BYTES, segment.length.into())
+    }
+
+    /// Fails if a value segment of a pinned state does not match its checksum.
+    pub(crate) fn check_segment(&self, index: usize, segment: Segment) -> Result<()> {
+        let first = extent_of(index).page;
+        let bytes = self.content(index, segment)?;
+        let map = self.map.load();
+        map.will_need(first.offset() as usize, bytes.len());
+        segment
+            .check(bytes)
+            .map_err(|what| self.damaged(first, what))
     }
 
     /// Validates the content of a page whose checksum is filled in. If `run` is set, the page must
@@ -566,15 +590,10 @@ impl PageFile {
     }
 
     /// Marks a page as corrupt, on disk or in memory, so that all later reads of it fail. The mark
-    /// is cleared only when a batch rewrites the page. Marking the first page of a value segment
-    /// marks the whole segment.
+    /// is cleared only when a batch rewrites the page. Reads of values ignore the mark: they verify their bytes.
     pub(crate) fn condemn(&self, number: PageNumber) {
         lock(&self.condemned).insert(number);
         self.verified.remove(Extent::one(number));
-        let segment = extent_of(number.group());
-        if number == segment.page {
-            self.checks.verified.remove(segment);
-        }
     }
 
     /// Fills in the checksum of a new page. An overflow run gets its checksum when it is written.
@@ -590,6 +609,7 @@ impl PageFile {
     }
 
     /// Returns an error that names the page, and adds the page to the damage log.
+    #[cold]
     pub(crate) fn damaged(&self, page: PageNumber, what: impl Display) -> BackendError {
         let error = damaged(self.file(), page, what);
         self.damage.note(page.0, &error);

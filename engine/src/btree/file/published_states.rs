@@ -15,7 +15,7 @@ use std::ops::Deref;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{OnceLock, PoisonError};
 
-use crate::btree::page::{PageNumber, StateNumber, StoreState, ValuePlace};
+use crate::btree::page::{CheckedPlace, PageNumber, StateNumber, StoreState};
 use crate::btree::value_log::Updates;
 use crate::mutations::{Mutation, is_on};
 use crate::sync::{Arc, ArcSwap, AtomicU64, Mutex, MutexGuard, fence};
@@ -58,7 +58,12 @@ impl PublishedState {
     /// Returns the value-log position that a slot had in this state. `seen` was just read from the
     /// slot, and may be a mixture of several positions.
     #[inline]
-    pub(crate) fn position(&self, leaf: PageNumber, slot: usize, seen: ValuePlace) -> ValuePlace {
+    pub(crate) fn position(
+        &self,
+        leaf: PageNumber,
+        slot: usize,
+        seen: CheckedPlace,
+    ) -> CheckedPlace {
         fence(Acquire);
         let later = &self.later[..self.count.load(Acquire) as usize];
         let first = later.iter().find_map(|it| it.get()?.find(leaf, slot));

@@ -1,5 +1,7 @@
 //! Finds pages that are not in memory, before a reader waits for them.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::page_file::PageFile;
 use super::view::StateView;
 use crate::btree::page::{
@@ -14,6 +16,11 @@ const MAX_FETCHED_PAGES: u64 = 8192;
 const JOINED_PAGES: u64 = 32;
 
 impl PageFile {
+    /// Sets whether a value's whole segment is read ahead of it.
+    pub(crate) fn set_dense(&self, is_dense: bool) {
+        self.is_dense.store(is_dense, Relaxed);
+    }
+
     /// Asks the kernel to read pages that are or were part of the file. Does not wait for them.
     pub(crate) fn request(&self, extent: Extent) {
         let (offset, length) = bytes_of(extent);
@@ -58,10 +65,7 @@ impl StateView<'_> {
                     .find(key)
                     .ok()
                     .and_then(|slot| self.value(page, slot).place());
-                return place.is_some_and(|place| {
-                    let (pages, trailer) = self.pages_to_read(place, false);
-                    self.lacks(pages) || trailer.is_some_and(|trailer| self.lacks(trailer))
-                });
+                return place.is_some_and(|place| self.lacks(place.pages()));
             }
             number = page.child_page(page.child_for(key));
         }
@@ -88,38 +92,31 @@ impl StateView<'_> {
     /// Asks the kernel to read the values at `places` that are not in memory. Returns whether there
     /// were any.
     pub(crate) fn fetch_all(&self, places: impl Iterator<Item = Place>) -> bool {
-        self.fetch_joined(places.map(|place| self.pages_to_read(place, false)))
+        if self.page_file.is_dense.load(Relaxed) {
+            return self.fetch_segments(places);
+        }
+        self.fetch_joined(places.map(Place::pages))
     }
 
-    /// Asks the kernel to read the pages needed to move the values at `places`. Returns whether any
-    /// were not in memory.
-    pub(crate) fn fetch_to_move(&self, places: impl Iterator<Item = Place>) -> bool {
-        self.fetch_joined(places.map(|place| self.pages_to_read(place, true)))
+    /// Like [`StateView::fetch_all`], but reads the whole segment of a value that is not in memory.
+    /// That is cheaper if most of its values will be read.
+    pub(crate) fn fetch_segments(&self, places: impl Iterator<Item = Place>) -> bool {
+        let absent = places.filter(|place| self.lacks(place.pages()));
+        self.fetch_joined(absent.map(|place| match place {
+            Place::Segment(position) => extent_of(position.segment()),
+            Place::Run(_) => place.pages(),
+        }))
     }
 
-    fn fetch_joined(&self, reads: impl Iterator<Item = (Extent, Option<Extent>)>) -> bool {
+    fn fetch_joined(&self, reads: impl Iterator<Item = Extent>) -> bool {
         let mut fetched = 0;
-        for extent in joined(with_trailers(reads)) {
+        for extent in joined(reads) {
             if fetched < MAX_FETCHED_PAGES && self.fetch(extent) {
                 fetched += extent.pages;
             }
         }
         fetched > 0
     }
-}
-
-/// Orders each checksum trailer after the last of the consecutive values that need it, so that the
-/// trailer does not split their read.
-fn with_trailers(
-    reads: impl Iterator<Item = (Extent, Option<Extent>)>,
-) -> impl Iterator<Item = Extent> {
-    let mut reads = reads.peekable();
-    let parts = std::iter::from_fn(move || {
-        let (pages, trailer) = reads.next()?;
-        let is_last = reads.peek().is_none_or(|next| next.1 != trailer);
-        Some([Some(pages), trailer.filter(|_| is_last)])
-    });
-    parts.flatten().flatten()
 }
 
 /// Merges adjacent extents, so that they need only one read.
@@ -153,22 +150,5 @@ mod tests {
         let values = [(4, 1), (4, 3), (5, 1), (7, 29), (36, 1), (38, 1), (2, 99)];
         let reads: Vec<_> = joined(values.into_iter().map(extent)).collect();
         assert_eq!(reads, [(4, 32), (36, 1), (38, 1), (2, 99)].map(extent));
-    }
-
-    #[test]
-    fn segment_trailers_do_not_split_the_reads_of_a_scan() {
-        let reads = |pages: Vec<u64>| {
-            let read = |page| {
-                (
-                    Extent::one(PageNumber(page)),
-                    Some(Extent::one(PageNumber(page | 15))),
-                )
-            };
-            let extents = joined(with_trailers(pages.into_iter().map(read)));
-            extents.map(|it| (it.page.0, it.pages)).collect::<Vec<_>>()
-        };
-        assert_eq!(reads(vec![18, 18, 19]), [(18, 2), (31, 1)]);
-        assert_eq!(reads((16..64).collect()), [(16, 32), (48, 16)]);
-        assert_eq!(reads((16..64).rev().collect()), [(32, 32), (16, 16)]);
     }
 }

@@ -13,12 +13,12 @@ use super::snapshot::root_of;
 use crate::activity::Activity;
 use crate::backend::{
     Applied, BackendError, Batch, Bounds, Direction, Entry, Headers, Keep, MAX_TREES, Peek,
-    PeekVisitor, Read, Result, Sums, TreeId, Visitor, put_with_copy,
+    PeekVisitor, Read, Result, Sums, TreeId, Visitor,
 };
 use crate::btree::file::Claim;
 use crate::btree::page::{
-    MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, NewCell, PAGE_BYTES, Root, StoreState,
-    TreePage, Value,
+    CHECKSUM_BYTES, LeafEntry, LongValue, MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES,
+    NewCell, PAGE_BYTES, Root, StoreState, TreePage, Value, append_checksum,
 };
 use crate::btree::read::{self, TreeCursor, sums};
 use crate::btree::space::Vacuum;
@@ -38,13 +38,32 @@ pub(crate) struct WriteBatch<'b> {
     pages: BatchPages<'b>,
     /// For each tree, a cursor at the last key accessed, which saves a descent for a nearby key.
     cursors: [RefCell<TreeCursor>; MAX_TREES],
-    /// A reusable buffer for the leaf payload of an old value that `put_and_keep` moves to another key.
+    /// A reusable buffer for an old value that `put_and_keep` moves to another key.
     kept: Vec<u8>,
     /// A reusable buffer for the leaf payload of a new value.
     payload: Vec<u8>,
     headers: Option<Arc<dyn Headers>>,
     /// The error that made the batch unusable.
     broken: Option<String>,
+}
+
+/// How `put_and_keep` keeps an old value, and what its buffer holds for that.
+enum Keeping {
+    /// The payload of a cell that takes over the value, which has `length` bytes with its head.
+    Reference { length: usize, has_checksum: bool },
+    /// The head and a copy of a value that lay in its leaf.
+    NearCopy,
+    /// The head and a copy of any other value.
+    Copy,
+    /// The head and a copy of a damaged value.
+    DamagedCopy,
+}
+
+/// Returns whether the entry `keep` can refer to `long` without exceeding a size limit.
+fn can_take_over(keep: &Keep<'_>, long: &LongValue<'_>) -> bool {
+    keep.key.len() + long.encoded_len(keep.head) + CHECKSUM_BYTES <= MAX_INLINE_ENTRY_BYTES
+        && keep.key.len() <= MAX_KEY_BYTES
+        && keep.head.len() + long.len() <= MAX_VALUE_BYTES
 }
 
 impl<'b> WriteBatch<'b> {
@@ -137,49 +156,60 @@ impl<'b> WriteBatch<'b> {
         done.map_err(|error| self.note(error))
     }
 
-    /// Finds the value of `key`.
-    fn find(&self, tree: TreeId, key: &[u8]) -> Result<Option<Value<'_>>> {
+    /// Finds the entry of `key`.
+    fn find(&self, tree: TreeId, key: &[u8]) -> Result<Option<LeafEntry<'_>>> {
         self.check_broken()?;
         let Some(root) = root_of(&self.state.roots, tree)?.page else {
             return Ok(None);
         };
         // Keeps the cursor position, because a key that is read is often written next.
         let mut cursor = self.cursors[usize::from(tree.0)].borrow_mut();
-        cursor.value(self.pages.view(), root, key)
+        let view = self.pages.view();
+        let entry = cursor.entry(view, root, key)?;
+        view.verify_old_leaf(view.page(cursor.path.leaf().page)?)?;
+        Ok(entry)
     }
 
-    /// Finds a value that the caller is about to read.
-    fn read(&self, tree: TreeId, key: &[u8]) -> Result<Option<Value<'_>>> {
-        let value = self.find(tree, key)?;
-        if let Some(Value::Separated(_)) = value {
+    /// Finds an entry whose value the caller is about to read.
+    fn read(&self, tree: TreeId, key: &[u8]) -> Result<Option<LeafEntry<'_>>> {
+        let entry = self.find(tree, key)?;
+        if entry.is_some_and(|it| matches!(it.value, Value::Separated(_))) {
             self.store.set_reads_values();
         }
-        Ok(value)
+        Ok(entry)
     }
 
-    /// Encodes into `payload` a leaf payload that lets the entry `keep` take over the value of
-    /// `key` without copying it. Returns the length of the new entry's value. Returns `None` if
-    /// the value lies in its leaf, or the new entry exceeds a size limit.
-    fn encode_kept(
+    /// Decides how the entry `keep` gets the value of `key`, and fills `buffer` accordingly.
+    fn plan_keeping(
         &self,
         tree: TreeId,
         key: &[u8],
         keep: &Keep<'_>,
-        payload: &mut Vec<u8>,
-    ) -> Result<Option<usize>> {
-        let Some(long) = self.find(tree, key)?.and_then(Value::outside) else {
-            return Ok(None);
+        buffer: &mut Vec<u8>,
+    ) -> Result<Keeping> {
+        buffer.clear();
+        let Some(entry) = self.find(tree, key)? else {
+            buffer.extend_from_slice(keep.head);
+            return Ok(Keeping::Copy);
         };
-        let encoded = long.encoded_len(keep.head);
-        let length = keep.head.len() + long.len();
-        let fits = keep.key.len() + encoded <= MAX_INLINE_ENTRY_BYTES
-            && keep.key.len() <= MAX_KEY_BYTES
-            && length <= MAX_VALUE_BYTES;
-        Ok(fits.then(|| {
-            payload.clear();
-            long.append_to(keep.head, payload);
-            length
-        }))
+        let view = self.pages.view();
+        if let Some(long) = entry.outside(key)
+            && can_take_over(keep, &long)
+            && view.verify_cell(key, &entry).is_ok()
+        {
+            long.append_to(keep.head, buffer);
+            return Ok(Keeping::Reference {
+                length: keep.head.len() + long.len(),
+                has_checksum: long.checksum.is_some(),
+            });
+        }
+        buffer.extend_from_slice(keep.head);
+        let is_intact = view.copy_value(key, &entry, buffer)?;
+        Ok(match entry.value {
+            _ if !is_intact => Keeping::DamagedCopy,
+            Value::Inline(_) => Keeping::NearCopy,
+            _ => Keeping::Copy,
+        })
     }
 
     /// Copies every leaf that has pending in-place updates.
@@ -238,16 +268,16 @@ impl<'b> WriteBatch<'b> {
 
 impl Read for WriteBatch<'_> {
     fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
-        let value = self.read(tree, key)?;
-        value
-            .map(|value| self.pages.view().whole(value))
+        let entry = self.read(tree, key)?;
+        entry
+            .map(|entry| self.pages.view().whole(key, &entry))
             .transpose()
     }
 
     fn peek(&self, tree: TreeId, key: &[u8]) -> Result<Option<Peek<'_>>> {
-        let value = self.read(tree, key)?;
-        value
-            .map(|value| read::peek(self.pages.view(), value))
+        let entry = self.read(tree, key)?;
+        entry
+            .map(|entry| self.pages.view().peek(key, &entry))
             .transpose()
     }
 
@@ -278,10 +308,6 @@ impl Read for WriteBatch<'_> {
     fn sums(&self, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> {
         self.check_broken()?;
         sums::within(self.pages.view(), root_of(&self.state.roots, tree)?, bounds)
-    }
-
-    fn get_unverified(&self, tree: TreeId, key: &[u8]) -> Option<Vec<u8>> {
-        self.pages.view().unverified(self.find(tree, key).ok()??)
     }
 }
 
@@ -314,24 +340,36 @@ impl Batch for WriteBatch<'_> {
     ) -> Result<()> {
         check_length(key, value)?;
         root_of(&self.state.roots, keep.tree)?;
-        if let Some(old) = self.find(tree, key)?.and_then(Value::inline) {
-            let kept = [keep.head, old].concat();
-            self.put_near(keep.tree, keep.key, &kept)?;
-            return self.put(tree, key, value);
+        let mut kept = std::mem::take(&mut self.kept);
+        let keeping = self.plan_keeping(tree, key, &keep, &mut kept)?;
+        match keeping {
+            Keeping::Reference {
+                length,
+                has_checksum,
+            } => {
+                if has_checksum {
+                    append_checksum(keep.key, &mut kept, true);
+                }
+                let cell = NewCell {
+                    key: keep.key,
+                    payload: &kept,
+                    overflow: true,
+                    has_checksum,
+                };
+                self.write(tree, |writer| writer.replace(key, value))?;
+                self.write(keep.tree, |writer| writer.put_cell(&cell, length))?;
+                self.kept = kept;
+                return Ok(());
+            }
+            Keeping::NearCopy => self.put_near(keep.tree, keep.key, &kept)?,
+            Keeping::Copy => self.put(keep.tree, keep.key, &kept)?,
+            Keeping::DamagedCopy => {
+                let (head, old) = kept.split_at(keep.head.len());
+                self.write(keep.tree, |writer| writer.put_damaged(keep.key, head, old))?;
+            }
         }
-        let mut payload = std::mem::take(&mut self.kept);
-        let Some(length) = self.encode_kept(tree, key, &keep, &mut payload)? else {
-            return put_with_copy(self, tree, key, value, keep);
-        };
-        self.write(tree, |writer| writer.replace(key, value))?;
-        let cell = NewCell {
-            key: keep.key,
-            payload: &payload,
-            overflow: true,
-        };
-        self.write(keep.tree, |writer| writer.put_cell(&cell, length))?;
-        self.kept = payload;
-        Ok(())
+        self.kept = kept;
+        self.put(tree, key, value)
     }
 
     fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
@@ -340,12 +378,7 @@ impl Batch for WriteBatch<'_> {
         if key.len() + value.len() > MAX_NEAR_BYTES || needs_count {
             return self.put(tree, key, value);
         }
-        let cell = NewCell {
-            key,
-            payload: value,
-            overflow: false,
-        };
-        self.write(tree, |writer| writer.put_cell(&cell, value.len()))
+        self.write(tree, |writer| writer.put_inline(key, value))
     }
 
     fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {

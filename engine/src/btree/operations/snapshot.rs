@@ -39,21 +39,23 @@ pub(crate) fn root_of(roots: &[Root], tree: TreeId) -> Result<&Root> {
 impl Read for BtreeSnapshot {
     fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
         let (view, root) = self.tree(tree)?;
-        let value = read::find(view, root, key)?;
+        let Some(entry) = read::find(view, root, key)? else {
+            return Ok(None);
+        };
         // Reads the value ahead, because each uncached page would otherwise need its own disk read.
         // `whole` does this itself for an overflow run.
         if view.misses().is_worth_a_look()
-            && let Some(place @ Place::Segment(_)) = value.and_then(|value| value.place())
+            && let Some(place @ Place::Segment(_)) = entry.value.place()
         {
             view.fetch_all(std::iter::once(place));
         }
-        value.map(|value| view.whole(value)).transpose()
+        view.whole(key, &entry).map(Some)
     }
 
     fn peek(&self, tree: TreeId, key: &[u8]) -> Result<Option<Peek<'_>>> {
         let (view, root) = self.tree(tree)?;
-        let value = read::find(view, root, key)?;
-        value.map(|value| read::peek(view, value)).transpose()
+        let entry = read::find(view, root, key)?;
+        entry.map(|entry| view.peek(key, &entry)).transpose()
     }
 
     fn scan(
@@ -81,11 +83,6 @@ impl Read for BtreeSnapshot {
     fn sums(&self, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> {
         let (view, root) = self.tree(tree)?;
         sums::within(view, root, bounds)
-    }
-
-    fn get_unverified(&self, tree: TreeId, key: &[u8]) -> Option<Vec<u8>> {
-        let (view, root) = self.tree(tree).ok()?;
-        view.unverified(read::find(view, root, key).ok()??)
     }
 }
 

@@ -28,6 +28,12 @@ pub(crate) enum PageDamage {
         "starts a segment of values whose checksum is {actual:08x}, the table says {stored:08x}"
     )]
     SegmentChecksum { actual: u32, stored: u32 },
+    #[error("has a wrong checksum: it has changed since it was first read")]
+    Changed,
+    #[error("has an entry with a wrong checksum in slot {slot}")]
+    Entry { slot: usize },
+    #[error("leads to a value with a wrong checksum: {length} bytes at offset {offset}")]
+    Value { offset: u64, length: usize },
     #[error(transparent)]
     Layout(#[from] LayoutFault),
 }
@@ -63,6 +69,8 @@ pub(crate) enum LayoutFault {
     Child { index: usize },
     #[error("has a malformed reference at slot {index}")]
     Reference { index: usize },
+    #[error("lacks the checksum of slot {index}")]
+    NoChecksum { index: usize },
     #[error("has keys out of order at slot {index}")]
     KeyOrder { index: usize },
     #[error("has {used} bytes of cells and {garbage} of garbage")]

@@ -17,9 +17,13 @@
 //!
 //! A value with a [`Header`](crate::backend::Header) has that header as its beginning, whatever its
 //! length. If the header names a plain length, the payload starts with a [`Count`].
+//!
+//! A beginning is followed by the checksum of the bytes in the segment or run. Each payload ends with
+//! the checksum of its cell (`entry.rs`). Format versions 2 to 4 wrote neither.
 
 use std::ops::Range;
 
+use super::entry::{CHECKSUM_BYTES, CheckedPlace, LeafEntry, checksum_of};
 use super::extent::Extent;
 use super::fault::PageDamage;
 use super::header::{Kind, MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, TreePage, run_pages};
@@ -35,12 +39,14 @@ const LONG_BYTES: usize = 1024;
 pub(crate) const COPIED_BYTES: usize = 64;
 pub(crate) const POSITION_BYTES: usize = 8;
 pub(crate) const COUNT_BYTES: usize = 8;
-/// Size in bytes of a leaf's reference to a value's overflow pages, without the value's inline prefix.
-pub(crate) const OVERFLOW_REF_BYTES: usize = 22;
+/// Size in bytes of a leaf's reference to an overflow run.
+const RUN_BYTES: usize = 20;
+/// Bytes that the payload of a [`LongValue`] has beside its place and its beginning.
+const FRAME_BYTES: usize = 2 + 2 * CHECKSUM_BYTES;
+/// Maximum bytes of the payload of a [`LongValue`], without its count and its beginning.
+pub(crate) const MAX_REFERENCE_BYTES: usize = RUN_BYTES + FRAME_BYTES;
 
-const _: () = assert!(
-    MAX_KEY_BYTES + COUNT_BYTES + OVERFLOW_REF_BYTES + COPIED_BYTES <= MAX_INLINE_ENTRY_BYTES
-);
+const _: () = assert!(MAX_KEY_BYTES + MAX_REFERENCE_BYTES + COPIED_BYTES <= MAX_INLINE_ENTRY_BYTES);
 
 /// The length with which a value counts in the sums. It is encoded like the position of an empty
 /// value: the length in the low 32 bits, and then a bit for `is_inline`.
@@ -101,6 +107,8 @@ pub(crate) struct LongValue<'p> {
     /// The value's prefix in the leaf: the bytes stored only there, then a copy of the first out-of-line
     /// bytes.
     pub(crate) beginning: &'p [u8],
+    /// The checksum of the bytes at `place`, unless an older format wrote the cell.
+    pub(crate) checksum: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -118,10 +126,10 @@ pub(crate) fn is_position_only(value: &[u8]) -> bool {
 /// Returns the length of the payload of a new value.
 pub(crate) fn payload_len(value: &[u8]) -> usize {
     match value.len() {
-        ..=MAX_SHORT_BYTES => value.len(),
-        _ if is_position_only(value) => POSITION_BYTES,
-        LONG_BYTES..=MAX_SEGMENT_VALUE_BYTES => POSITION_BYTES + 2 + COPIED_BYTES,
-        _ => OVERFLOW_REF_BYTES + COPIED_BYTES,
+        ..=MAX_SHORT_BYTES => value.len() + CHECKSUM_BYTES,
+        _ if is_position_only(value) => POSITION_BYTES + CHECKSUM_BYTES,
+        LONG_BYTES..=MAX_SEGMENT_VALUE_BYTES => POSITION_BYTES + FRAME_BYTES + COPIED_BYTES,
+        _ => MAX_REFERENCE_BYTES + COPIED_BYTES,
     }
 }
 
@@ -151,7 +159,7 @@ impl OverflowRef {
 impl Place {
     pub(crate) fn len(self) -> usize {
         match self {
-            Self::Segment(position) => position.len(),
+            Self::Segment(position) => position.value_len(),
             Self::Run(run) => run.length as usize,
         }
     }
@@ -170,7 +178,7 @@ impl Place {
     fn encoded_len(self) -> usize {
         match self {
             Self::Segment(_) => POSITION_BYTES,
-            Self::Run(_) => OVERFLOW_REF_BYTES - 2,
+            Self::Run(_) => RUN_BYTES,
         }
     }
 
@@ -191,17 +199,20 @@ impl Place {
 
 impl<'p> LongValue<'p> {
     /// Describes a value that is stored entirely at `place`.
-    pub(crate) fn new(place: Place, copied: &'p [u8]) -> Self {
+    pub(crate) fn new(place: Place, copied: &'p [u8], checksum: Option<u32>) -> Self {
         Self {
             place,
             before: 0,
             beginning: copied,
+            checksum,
         }
     }
 
-    /// Returns the length of this value's payload if `head` is prepended to the value.
+    /// Returns the length of this value's payload if `head` is prepended to the value, without the
+    /// checksum of the cell.
     pub(crate) fn encoded_len(&self, head: &[u8]) -> usize {
-        self.place.encoded_len() + 2 + head.len() + self.beginning.len()
+        let checksum = self.checksum.map_or(0, |_| CHECKSUM_BYTES);
+        self.place.encoded_len() + 2 + head.len() + self.beginning.len() + checksum
     }
 
     /// Encodes this value, with `head` prepended, into `payload`, whose length must be
@@ -210,7 +221,11 @@ impl<'p> LongValue<'p> {
         let (before, rest) = self.place.encode(payload).split_at_mut(2);
         before.copy_from_slice(&(self.before + head.len() as u16).to_le_bytes());
         rest[..head.len()].copy_from_slice(head);
-        rest[head.len()..].copy_from_slice(self.beginning);
+        let (beginning, end) = rest[head.len()..].split_at_mut(self.beginning.len());
+        beginning.copy_from_slice(self.beginning);
+        if let Some(checksum) = self.checksum {
+            end.copy_from_slice(&checksum.to_le_bytes());
+        }
     }
 
     /// Appends this value's payload, with `head` prepended to the value.
@@ -222,7 +237,13 @@ impl<'p> LongValue<'p> {
 
     /// Returns `None` if the payload is too short, or its lengths contradict each other.
     #[inline]
-    pub(crate) fn decode(payload: &'p [u8]) -> Option<Self> {
+    pub(crate) fn decode(mut payload: &'p [u8], has_checksum: bool) -> Option<Self> {
+        let mut checksum = None;
+        if has_checksum {
+            let (rest, last) = payload.split_last_chunk()?;
+            checksum = Some(u32::from_le_bytes(*last));
+            payload = rest;
+        }
         let (first, mut rest) = payload.split_first_chunk()?;
         let page = u64::from_le_bytes(*first);
         let place = if ValuePlace(page).is_valid() {
@@ -248,6 +269,7 @@ impl<'p> LongValue<'p> {
             place,
             before,
             beginning,
+            checksum,
         })
     }
 
@@ -271,7 +293,7 @@ impl<'p> Value<'p> {
     pub(crate) fn len(&self) -> usize {
         match self {
             Value::Inline(bytes) => bytes.len(),
-            Value::Separated(position) => position.len(),
+            Value::Separated(position) => position.value_len(),
             Value::Long(long) => long.len(),
         }
     }
@@ -284,12 +306,12 @@ impl<'p> Value<'p> {
     }
 
     /// Returns a description of the out-of-line value, or `None` if the value is stored in the
-    /// leaf.
+    /// leaf. Only [`LeafEntry::outside`] has the checksum of a [`Value::Separated`].
     #[inline]
     pub(crate) fn outside(self) -> Option<LongValue<'p>> {
         match self {
             Value::Inline(_) => None,
-            Value::Separated(position) => Some(LongValue::new(Place::Segment(position), &[])),
+            Value::Separated(position) => Some(LongValue::new(Place::Segment(position), &[], None)),
             Value::Long(long) => Some(long),
         }
     }
@@ -302,31 +324,63 @@ impl<'p> Value<'p> {
 
 /// Accessors that read a leaf as it is now. If the leaf may have been updated in place since a
 /// state was published, readers of that state use
-/// [`StateView::value`](super::page_file::StateView::value).
+/// `StateView::entry`.
 impl TreePage {
+    /// Returns the entry in a slot. If damage has made its cell unreadable since the page was
+    /// validated, it is an empty value that contradicts its checksum.
+    #[inline(always)]
+    pub(crate) fn entry(&self, slot: usize) -> LeafEntry<'_> {
+        let (value, checksum) = self
+            .decode_cell(slot)
+            .unwrap_or((Value::Inline(&[]), Some(0)));
+        LeafEntry {
+            leaf: self,
+            slot,
+            value,
+            checksum,
+        }
+    }
+
+    #[inline(always)]
+    fn decode_cell(&self, index: usize) -> Option<(Value<'_>, Option<u32>)> {
+        let content = self.content_range(index)?;
+        let has_checksum = self.has_checksum(index);
+        let checksum = has_checksum.then(|| u32::from_le_bytes(self.load(content.end)));
+        let value = self.decode_value(index, content)?;
+        Some((value, checksum))
+    }
+
+    #[inline(always)]
+    fn decode_value(&self, index: usize, content: Range<usize>) -> Option<Value<'_>> {
+        Some(if !self.payload_is_overflow(index) {
+            Value::Inline(self.span(content))
+        } else if content.len() == POSITION_BYTES {
+            Value::Separated(ValuePlace(u64::from_le_bytes(self.load(content.start))))
+        } else {
+            match Count::split(self.span(content)) {
+                (Some(count), value) if count.is_inline => Value::Inline(value),
+                (_, rest) => Value::Long(LongValue::decode(rest, self.has_checksum(index))?),
+            }
+        })
+    }
+
+    /// Returns the value of [`TreePage::entry`].
     #[inline]
     pub(crate) fn value(&self, index: usize) -> Value<'_> {
-        let payload = self.payload_range(index);
-        if !self.payload_is_overflow(index) {
-            Value::Inline(self.span(payload))
-        } else if payload.len() == POSITION_BYTES {
-            Value::Separated(ValuePlace(self.load_word(payload.start)))
-        } else {
-            match Count::split(self.span(payload)) {
-                (Some(count), value) if count.is_inline => Value::Inline(value),
-                (_, rest) => Value::Long(LongValue::decode(rest).expect("the page is validated")),
-            }
-        }
+        let content = self.content_range(index);
+        let value = content.and_then(|content| self.decode_value(index, content));
+        value.unwrap_or(Value::Inline(&[]))
     }
 
     /// Returns the length with which a value counts in the sums, if its cell names one.
     #[inline]
-    fn counted_length(&self, index: usize) -> Option<usize> {
+    pub(crate) fn counted_length(&self, index: usize) -> Option<usize> {
+        let content = self.content_range(index)?;
         // The payload of a position may change while it is read.
-        if !self.payload_is_overflow(index) || self.payload_range(index).len() == POSITION_BYTES {
+        if !self.payload_is_overflow(index) || content.len() == POSITION_BYTES {
             return None;
         }
-        let (count, _) = Count::split(self.payload(index));
+        let (count, _) = Count::split(self.span(content));
         Some(count?.length as usize)
     }
 
@@ -337,15 +391,25 @@ impl TreePage {
         range.filter_map(saved).sum()
     }
 
-    /// Replaces the place of a value that lies outside the leaf by one of the same kind.
+    /// Replaces the place of a value that lies outside the leaf by one of the same kind. A damaged
+    /// cell stays damaged.
     pub(crate) fn set_place(&mut self, index: usize, place: Place) {
+        let covers_place = self.has_checksum(index) && matches!(self.value(index), Value::Long(_));
+        let old = covers_place.then(|| checksum_of(self.content(index)));
         let start = self.counted_length(index).map_or(0, |_| COUNT_BYTES);
         place.encode(&mut self.payload_mut(index)[start..]);
+        if let Some(old) = old
+            && let Some((content, checksum)) = self.payload_mut(index).split_last_chunk_mut()
+        {
+            *checksum = (u32::from_le_bytes(*checksum) ^ old ^ checksum_of(content)).to_le_bytes();
+        }
     }
 
-    /// Replaces the value-log position of a [`Value::Separated`].
-    pub(crate) fn set_position(&self, index: usize, position: ValuePlace) {
-        self.store_word(self.payload_range(index).start, position.0);
+    /// Replaces the position and the checksum of a cell that has these and nothing else.
+    pub(crate) fn set_position(&self, index: usize, new: CheckedPlace) {
+        let start = self.payload_range(index).start;
+        self.store(start, new.place.0.to_le_bytes());
+        self.store(start + POSITION_BYTES, new.checksum.to_le_bytes());
     }
 
     /// Returns the entry and byte counts over a range of a leaf's entries, using `value` to look up

@@ -4,6 +4,7 @@
 mod bitmap;
 mod branch;
 mod cells;
+mod entry;
 mod extent;
 mod fault;
 mod header;
@@ -22,6 +23,9 @@ pub(super) use self::bitmap::{
 };
 pub(super) use self::branch::{Child, Delta, minus, plus};
 pub(super) use self::cells::Cells;
+pub(super) use self::entry::{
+    CHECKSUM_BYTES, CheckedPlace, LeafEntry, append_checksum, cell_checksum, checksum_of,
+};
 pub(super) use self::extent::{Extent, Freed};
 pub(super) use self::fault::PageDamage;
 pub(crate) use self::header::{BODY_BYTES, SLOT_BYTES};
@@ -32,8 +36,8 @@ pub use self::header::{
     HEADER_BYTES, Kind, MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, PAGE_BYTES,
 };
 pub(super) use self::leaf::{
-    COPIED_BYTES, COUNT_BYTES, Count, LongValue, MAX_SHORT_BYTES, OVERFLOW_REF_BYTES, OverflowRef,
-    POSITION_BYTES, Place, Value, is_position_only, payload_len,
+    COPIED_BYTES, COUNT_BYTES, Count, LongValue, MAX_REFERENCE_BYTES, MAX_SHORT_BYTES, OverflowRef,
+    Place, Value, is_position_only, payload_len,
 };
 pub(super) use self::link::{MAX_DEPTH, PageLink, PathStep};
 pub(super) use self::meta::{FoundMeta, Meta, SECTOR_BYTES};

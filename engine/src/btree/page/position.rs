@@ -1,5 +1,6 @@
 //! The position of a value in the value log, and the size of a value segment.
 
+use super::entry::CHECKSUM_BYTES;
 use super::extent::Extent;
 use super::header::PAGE_BYTES;
 use super::numbers::PageNumber;
@@ -14,21 +15,38 @@ pub(crate) const MAX_SEGMENT_VALUE_BYTES: usize = 16 << 10;
 
 const _: () = assert!(SEGMENT_CAPACITY as u64 + 1 == SEGMENT_BYTES);
 
-/// The location of a value in the value log: its offset in the file (48 bits), its length (15
-/// bits), and a marker bit that is always set.
+/// The location of a value in the value log: its offset in the file (47 bits), a bit for a
+/// [suffix](ValuePlace::with_suffix), its length (15 bits), and a marker bit that is always set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ValuePlace(pub(crate) u64);
 
 impl ValuePlace {
     /// The bit that distinguishes a position in the value log from the page number of an overflow run.
     pub(crate) const MARK: u64 = 1 << 63;
+    const SUFFIX: u64 = 1 << 47;
 
     pub(crate) fn new(offset: u64, length: usize) -> Self {
         Self(Self::MARK | (length as u64) << 48 | offset)
     }
 
     pub(crate) fn offset(self) -> u64 {
-        self.0 & ((1 << 48) - 1)
+        self.0 & (Self::SUFFIX - 1)
+    }
+
+    /// Marks the last bytes at this position as a checksum of the others. A value of an older format
+    /// gets this *suffix* when it moves, because its leaf may have no room for a checksum.
+    pub(crate) fn with_suffix(self) -> Self {
+        Self(self.0 | Self::SUFFIX)
+    }
+
+    pub(crate) fn has_suffix(self) -> bool {
+        self.0 & Self::SUFFIX != 0
+    }
+
+    /// Returns the number of bytes at this position, without a suffix.
+    pub(crate) fn value_len(self) -> usize {
+        let suffix = usize::from(self.has_suffix()) * CHECKSUM_BYTES;
+        self.len().saturating_sub(suffix)
     }
 
     pub(crate) fn len(self) -> usize {
@@ -56,7 +74,7 @@ impl ValuePlace {
     }
 
     pub(crate) fn is_valid(self) -> bool {
-        self.0 & Self::MARK != 0 && self.len() > 0 && self.end() <= SEGMENT_CAPACITY
+        self.0 & Self::MARK != 0 && self.value_len() > 0 && self.end() <= SEGMENT_CAPACITY
     }
 }
 

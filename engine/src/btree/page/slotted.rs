@@ -3,13 +3,20 @@
 //! The header is followed by the prefix that all keys of the page share, then by the slots in
 //! key order. Cells fill the page from its end down, in any order. A cell is `payload length
 //! u16, key suffix, payload`. The top bit of the length says that the payload refers to a
-//! value outside the leaf. The first child of a branch has no key, because it covers everything below the
+//! value outside the leaf. The next bit says that the payload ends with a checksum (`entry.rs`). The first child of a branch has no key, because it covers everything below the
 //! second child's separator: see [`TreePage::first_key`].
+//!
+//! Invariant: a change leaves zeroes in place of the bytes that it removes.
 
+use std::ops::Range;
+
+use super::entry::CHECKSUM_BYTES;
 use super::header::{HEADER_BYTES, Kind, PAGE_BYTES, SLOT_BYTES, TreePage};
 use super::search::head_of;
 
 const OVERFLOW_BIT: u16 = 0x8000;
+const CHECKSUM_BIT: u16 = 0x4000;
+const LENGTH_BITS: u16 = CHECKSUM_BIT - 1;
 
 /// A key in two parts: the page's prefix and the rest.
 pub(crate) type KeyParts<'p> = (&'p [u8], &'p [u8]);
@@ -20,6 +27,14 @@ pub(crate) struct NewCell<'c> {
     pub(crate) key: &'c [u8],
     pub(crate) payload: &'c [u8],
     pub(crate) overflow: bool,
+    /// Whether the payload ends with a checksum.
+    pub(crate) has_checksum: bool,
+}
+
+impl NewCell<'_> {
+    fn flags(&self) -> u16 {
+        (u16::from(self.overflow) * OVERFLOW_BIT) | (u16::from(self.has_checksum) * CHECKSUM_BIT)
+    }
 }
 
 impl TreePage {
@@ -82,16 +97,45 @@ impl TreePage {
         self.u16_at(self.cell_offset(index)) & OVERFLOW_BIT != 0
     }
 
-    pub(crate) fn payload_range(&self, index: usize) -> std::ops::Range<usize> {
+    pub(crate) fn has_checksum(&self, index: usize) -> bool {
+        self.u16_at(self.cell_offset(index)) & CHECKSUM_BIT != 0
+    }
+
+    pub(crate) fn payload_range(&self, index: usize) -> Range<usize> {
         let offset = self.cell_offset(index);
-        let length = usize::from(self.u16_at(offset) & !OVERFLOW_BIT);
+        let length = usize::from(self.u16_at(offset) & LENGTH_BITS);
         let start = offset + 2 + self.suffix_len(index);
         start..start + length
     }
 
+    /// Returns the range of a payload without its checksum, or `None` if damage has moved it
+    /// outside the page.
+    #[inline]
+    pub(super) fn content_range(&self, index: usize) -> Option<Range<usize>> {
+        let Range { start, end } = self.payload_range(index);
+        let checksum = usize::from(self.has_checksum(index)) * CHECKSUM_BYTES;
+        (start + checksum <= end && end <= PAGE_BYTES).then(|| start..end - checksum)
+    }
+
+    /// Returns a payload without its checksum.
+    #[inline]
+    pub(crate) fn content(&self, index: usize) -> &[u8] {
+        self.content_range(index).map_or(&[], |it| self.span(it))
+    }
+
+    /// Returns a copy of cell `index` with the whole key `key`.
+    pub(crate) fn cell_with<'c>(&'c self, index: usize, key: &'c [u8]) -> NewCell<'c> {
+        NewCell {
+            key,
+            payload: self.payload(index),
+            overflow: self.payload_is_overflow(index),
+            has_checksum: self.has_checksum(index),
+        }
+    }
+
     pub(crate) fn cell_len(&self, index: usize) -> usize {
         let offset = self.cell_offset(index);
-        2 + self.suffix_len(index) + usize::from(self.u16_at(offset) & !OVERFLOW_BIT)
+        2 + self.suffix_len(index) + usize::from(self.u16_at(offset) & LENGTH_BITS)
     }
 
     /// Returns the free bytes between slots and cells.
@@ -131,13 +175,22 @@ impl TreePage {
         payload: &[u8],
         overflow: bool,
     ) {
+        self.insert_flagged(index, suffix, payload, u16::from(overflow) * OVERFLOW_BIT);
+    }
+
+    /// Inserts a cell that fits, and whose key starts with this page's prefix.
+    pub(crate) fn insert_new(&mut self, index: usize, cell: &NewCell<'_>) {
+        let suffix = &cell.key[self.prefix_len()..];
+        self.insert_flagged(index, (suffix, &[]), cell.payload, cell.flags());
+    }
+
+    fn insert_flagged(&mut self, index: usize, suffix: KeyParts<'_>, payload: &[u8], flags: u16) {
         let key_len = suffix.0.len() + suffix.1.len();
         let count = self.count();
         let offset = self.heap() - (2 + key_len + payload.len());
         let slot = self.slot_offset(index);
         self.shift(slot..self.slot_offset(count), slot + SLOT_BYTES);
-        let length = payload.len() as u16 | if overflow { OVERFLOW_BIT } else { 0 };
-        self.set_u16(offset, length);
+        self.set_u16(offset, payload.len() as u16 | flags);
         let key = offset + 2;
         self.put_bytes(key, suffix.0);
         self.put_bytes(key + suffix.0.len(), suffix.1);
@@ -148,8 +201,11 @@ impl TreePage {
         self.set_u16(slot + 6, key_len as u16);
         self.set_heap(offset);
         self.set_count(count + 1);
-        if overflow {
+        if flags & OVERFLOW_BIT != 0 {
             self.set_has_overflow();
+        }
+        if flags & CHECKSUM_BIT == 0 && self.is_leaf() {
+            self.clear_current();
         }
     }
 
@@ -160,13 +216,20 @@ impl TreePage {
     }
 
     /// Removes a range of cells, like [`TreePage::remove_cell`].
-    pub(crate) fn remove_cells(&mut self, range: std::ops::Range<usize>) {
+    pub(crate) fn remove_cells(&mut self, range: Range<usize>) {
         let count = self.count();
-        let freed: usize = range.clone().map(|index| self.cell_len(index)).sum();
+        let mut freed = 0;
+        for index in range.clone() {
+            let cell = self.cell_offset(index)..self.payload_range(index).end;
+            freed += cell.len();
+            self.span_mut(cell).fill(0);
+        }
         let from = self.slot_offset(range.end);
         let to = self.slot_offset(range.start);
         self.shift(from..self.slot_offset(count), to);
         self.set_count(count - range.len());
+        let unused_slots = self.slot_offset(self.count())..self.slot_offset(count);
+        self.span_mut(unused_slots).fill(0);
         self.set_garbage(self.garbage() + freed);
         if range.start == 0 && self.is_branch() && self.count() > 0 {
             self.drop_first_key();
@@ -182,6 +245,7 @@ impl TreePage {
         }
         // Moves the cell's length field next to its payload. The bytes before it become garbage.
         let length = self.u16_at(offset);
+        self.span_mut(offset..offset + key_len).fill(0);
         self.set_u16(offset + key_len, length);
         self.set_garbage(self.garbage() + key_len);
         let slot = self.slot_offset(0);
@@ -202,12 +266,8 @@ impl TreePage {
         } else {
             (&[][..], &suffix[cut - prefix.len()..])
         };
-        self.insert_cell(
-            self.count(),
-            parts,
-            from.payload(index),
-            from.payload_is_overflow(index),
-        );
+        let flags = from.u16_at(from.cell_offset(index)) & !LENGTH_BITS;
+        self.insert_flagged(self.count(), parts, from.payload(index), flags);
     }
 
     /// Appends a new cell, like [`TreePage::append_from`].
@@ -217,7 +277,7 @@ impl TreePage {
         } else {
             &cell.key[self.prefix_len()..]
         };
-        self.insert_cell(self.count(), (suffix, &[]), cell.payload, cell.overflow);
+        self.insert_flagged(self.count(), (suffix, &[]), cell.payload, cell.flags());
     }
 
     /// Rewrites the page without garbage and with a shorter prefix of `prefix_len` bytes. The

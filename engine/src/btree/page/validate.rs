@@ -64,12 +64,12 @@ pub(crate) fn validate(page: &TreePage) -> Result<(), LayoutFault> {
     }
 }
 
-fn is_reference(payload: &[u8]) -> bool {
+fn is_reference(payload: &[u8], has_checksum: bool) -> bool {
     match <[u8; POSITION_BYTES]>::try_from(payload) {
         Ok(position) => ValuePlace(u64::from_le_bytes(position)).is_valid(),
         Err(_) => {
             let (count, rest) = Count::split(payload);
-            count.is_some_and(|it| it.is_inline) || LongValue::decode(rest).is_some()
+            count.is_some_and(|it| it.is_inline) || LongValue::decode(rest, has_checksum).is_some()
         }
     }
 }
@@ -113,12 +113,16 @@ fn validate_slotted(page: &TreePage) -> Result<(), LayoutFault> {
             return Err(LayoutFault::KeyHead { index });
         }
         used += cell;
-        let payload = page.payload(index);
+        let has_checksum = page.has_checksum(index);
         if page.is_branch() {
-            if payload.len() != CHILD_BYTES || (index == 0 && key_len != 0) {
+            if page.payload(index).len() != CHILD_BYTES || (index == 0 && key_len != 0) {
                 return Err(LayoutFault::Child { index });
             }
-        } else if page.payload_is_overflow(index) && !is_reference(payload) {
+        } else if page.content_range(index).is_none() || page.is_current() && !has_checksum {
+            return Err(LayoutFault::NoChecksum { index });
+        } else if page.payload_is_overflow(index)
+            && !is_reference(page.content(index), has_checksum)
+        {
             return Err(LayoutFault::Reference { index });
         }
         // A branch's first child has no key.

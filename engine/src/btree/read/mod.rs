@@ -3,46 +3,38 @@
 mod path;
 pub(super) mod sums;
 
-use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow};
 
 use super::file::{SLOT_LINES, StateView, prefetch_cells};
-use super::page::{Extent, MAX_DEPTH, PageNumber, Place, Root, TreePage, Value};
-use crate::backend::{Bounds, Direction, Peek, PeekVisitor, Result, Visitor, is_empty};
+use super::page::{Extent, LeafEntry, MAX_DEPTH, PageNumber, Place, Root, TreePage, Value};
+use crate::backend::{Bounds, Direction, PeekVisitor, Result, Visitor, is_empty};
 use crate::tuning::RUN_LOOK_PAGES;
 
 pub(super) use self::path::{Path, TreeCursor};
 
-/// Finds the value of `key`.
-pub(crate) fn find<'v>(view: StateView<'v>, root: &Root, key: &[u8]) -> Result<Option<Value<'v>>> {
+/// Finds the entry of `key`.
+pub(crate) fn find<'v>(
+    view: StateView<'v>,
+    root: &Root,
+    key: &[u8],
+) -> Result<Option<LeafEntry<'v>>> {
     let Some(root) = root.page else {
         return Ok(None);
     };
     let mut page = view.page(root)?;
     for _ in 0..MAX_DEPTH {
         if page.is_leaf() {
+            view.verify_old_leaf(page)?;
             let Ok(index) = page.find(key) else {
                 return Ok(None);
             };
-            return Ok(Some(view.value(page, index)));
+            return Ok(Some(view.entry(page, index)));
         }
         let child = page.child_page(page.child_for(key));
         view.prefetch(child, SLOT_LINES);
         page = view.page(child)?;
     }
     Err(view.too_deep(page.number()))
-}
-
-/// Returns the first bytes of a value if the leaf holds them, and otherwise the whole value.
-#[inline]
-pub(crate) fn peek<'v>(view: StateView<'v>, value: Value<'v>) -> Result<Peek<'v>> {
-    Ok(match value {
-        Value::Long(long) => Peek {
-            bytes: Cow::Borrowed(long.beginning),
-            length: long.len(),
-        },
-        value => Peek::whole(view.whole(value)?),
-    })
 }
 
 /// A position in a scan: a leaf and the branches above it.
@@ -169,20 +161,19 @@ pub(crate) fn scan(
     visit: &mut Visitor<'_>,
 ) -> Result<()> {
     let mut joined = Vec::new();
-    walk(view, root, bounds, direction, true, &mut |key, value| {
-        Ok(match value {
-            Value::Long(long) if !long.before().is_empty() => {
-                joined.clear();
-                joined.extend_from_slice(long.before());
-                joined.extend_from_slice(view.bytes(long.place)?);
-                visit(key, &joined)
-            }
-            value => visit(key, &view.whole(value)?),
-        })
+    walk(view, root, bounds, direction, true, &mut |key, entry| {
+        let (before, rest) = view.parts(key, entry)?;
+        if before.is_empty() {
+            return Ok(visit(key, rest));
+        }
+        joined.clear();
+        joined.extend_from_slice(before);
+        joined.extend_from_slice(rest);
+        Ok(visit(key, &joined))
     })
 }
 
-/// Like [`scan`], but reads values as [`peek`] does. Begins its read-ahead of leaves earlier,
+/// Like [`scan`], but reads values as [`StateView::peek`] does. Begins its read-ahead of leaves earlier,
 /// because such scans are expected to be long if they go past one leaf.
 pub(crate) fn peek_scan(
     view: StateView<'_>,
@@ -191,8 +182,8 @@ pub(crate) fn peek_scan(
     direction: Direction,
     visit: &mut PeekVisitor<'_>,
 ) -> Result<()> {
-    walk(view, root, bounds, direction, false, &mut |key, value| {
-        Ok(visit(key, peek(view, value)?))
+    walk(view, root, bounds, direction, false, &mut |key, entry| {
+        Ok(visit(key, view.peek(key, entry)?))
     })
 }
 
@@ -202,7 +193,7 @@ fn walk<'v>(
     bounds: Bounds<'_>,
     direction: Direction,
     is_whole: bool,
-    visit: &mut impl FnMut(&[u8], Value<'v>) -> Result<ControlFlow<()>>,
+    visit: &mut impl FnMut(&[u8], &LeafEntry<'v>) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
     let Some(root) = root.page.filter(|_| !is_empty(bounds)) else {
         return Ok(());
@@ -219,6 +210,7 @@ fn walk<'v>(
     let mut leaf = Some(walk.start(root, bounds)?);
     let mut bounds = bounds;
     while let Some(page) = leaf {
+        view.verify_old_leaf(page)?;
         walk.prefetch_next();
         walk.read_ahead();
         let range = page.slots_within(bounds);
@@ -261,11 +253,11 @@ fn walk<'v>(
                 view.fetch_all(place(step).filter(is_read_ahead).into_iter());
                 unchecked = 0;
             }
-            let value = view.value(page, slot(step));
-            unchecked += value.len();
+            let entry = view.entry(page, slot(step));
+            unchecked += entry.value.len();
             key.truncate(prefix);
             key.extend_from_slice(page.suffix(slot(step)));
-            if visit(&key, value)?.is_break() {
+            if visit(&key, &entry)?.is_break() {
                 return Ok(());
             }
         }

@@ -2,7 +2,7 @@
 
 use crate::backend::Result;
 use crate::btree::file::{SLOT_LINES, StateView};
-use crate::btree::page::{MAX_DEPTH, PageNumber, PathStep, TreePage, Value};
+use crate::btree::page::{LeafEntry, MAX_DEPTH, PageNumber, PathStep, TreePage};
 
 /// The pages from the root (first) to a leaf (last).
 #[derive(Debug, Clone)]
@@ -106,18 +106,18 @@ impl TreeCursor {
         Ok(())
     }
 
-    /// Moves like [`TreeCursor::seek`], and returns the value of `key`.
+    /// Moves like [`TreeCursor::seek`], and returns the entry of `key`.
     #[inline]
-    pub(crate) fn value<'v>(
+    pub(crate) fn entry<'v>(
         &mut self,
         view: StateView<'v>,
         root: PageNumber,
         key: &[u8],
-    ) -> Result<Option<Value<'v>>> {
+    ) -> Result<Option<LeafEntry<'v>>> {
         self.seek(view, root, key)?;
         let leaf = self.path.leaf();
         if self.found {
-            return Ok(Some(view.value(view.page(leaf.page)?, leaf.index)));
+            return Ok(Some(view.entry(view.page(leaf.page)?, leaf.index)));
         }
         Ok(None)
     }

@@ -31,7 +31,7 @@ use super::page::{
     StateNumber, is_in, set_used,
 };
 use super::thresholds::Thresholds;
-use super::value_log::{Appender, GarbageCollection, Segment, Segments, Trailer};
+use super::value_log::{Appender, GarbageCollection, Segment, Segments};
 use crate::backend::names::BTREE;
 use crate::backend::{BackendError, Result, ValueStats};
 use crate::mutations::{Mutation, is_on};
@@ -424,14 +424,6 @@ impl Space {
 
     pub(crate) fn segments(&self) -> &Segments {
         &self.segments
-    }
-
-    pub(crate) fn set_tail_trailer(&mut self, trailer: Option<Trailer>) {
-        self.segments.tail_trailer = trailer;
-    }
-
-    pub(crate) fn suspect_damage(&mut self) {
-        self.segments.suspect_damage();
     }
 
     pub(crate) fn has_run_before(&self, pages: u64, cut: PageNumber) -> bool {

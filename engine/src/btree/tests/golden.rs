@@ -4,8 +4,9 @@
 use super::{insert, leaf};
 use crate::backend::{Applied, Sums};
 use crate::btree::page::{
-    Child, Count, FoundMeta, Kind, LongValue, Meta, OverflowRef, PAGE_BYTES, PageNumber, Place,
-    Root, StateNumber, StoreState, TreePage, decode,
+    Child, Count, FoundMeta, Kind, LongValue, Meta, NewCell, OverflowRef, PAGE_BYTES, PageNumber,
+    Place, Root, StateNumber, StoreState, TreePage, ValuePlace, append_checksum, cell_checksum,
+    checksum_of, decode,
 };
 use crate::btree::value_log::{Appender, Segment, Trailer};
 
@@ -29,7 +30,7 @@ fn sealed(mut page: TreePage, birth: u64, number: u64) -> Vec<u8> {
 }
 
 #[test]
-fn a_leaf_page_encodes_to_its_golden_bytes() {
+fn a_leaf_without_checksums_encodes_to_its_golden_bytes() {
     let mut page = leaf(b"key/");
     assert!(insert(&mut page, b"key/b", b"two"));
     assert!(insert(&mut page, b"key/abcdef", b""));
@@ -39,7 +40,7 @@ fn a_leaf_page_encodes_to_its_golden_bytes() {
         length: 70_000,
     };
     let mut long = [0; 30];
-    LongValue::new(Place::Run(run), b"ABC").encode(b"head ", &mut long);
+    LongValue::new(Place::Run(run), b"ABC", None).encode(b"head ", &mut long);
     page.insert_cell(2, (b"long", b"er"), &long, true);
     let bytes = sealed(page, 0x1122, 0x33);
     let expected = [
@@ -73,10 +74,10 @@ fn value_positions_and_segment_table_entries_encode_to_their_golden_bytes() {
     assert_eq!(hex(&segment.encode().to_le_bytes()), "0403020106050704");
     assert_eq!(Segment::decode(segment.encode()), segment);
     let mut appender = Appender::default();
-    appender.continue_in(0x0809, segment, Trailer::default());
+    appender.continue_in(0x0809, segment);
     let place = Place::Segment(appender.push(&[0; 0x0a0b]));
     let mut payload = [0; 15];
-    LongValue::new(place, b"ABC").encode(b"hd", &mut payload);
+    LongValue::new(place, b"ABC", None).encode(b"hd", &mut payload);
     // The offset, the length with its top bit set, the length of the head (2), the head "hd", and
     // the copy of the value's first bytes, "ABC".
     assert_eq!(
@@ -86,25 +87,58 @@ fn value_positions_and_segment_table_entries_encode_to_their_golden_bytes() {
 }
 
 #[test]
-fn a_segment_trailer_holds_a_cumulative_checksum_for_each_page() {
+fn the_trailer_of_an_older_format_holds_a_cumulative_checksum_for_each_page() {
     let content: Vec<u8> = (0..53_240).map(|at| (at % 251) as u8).collect();
-    let mut appender = Appender::default();
-    appender.continue_in(1, Segment::default(), Trailer::default());
-    for value in content.chunks(10_000) {
-        appender.push(value);
+    let ends = (1..=12).map(|page| page * PAGE_BYTES).chain([53_240]);
+    let words = ends.flat_map(|end| crc32c::crc32c(&content[..end]).to_le_bytes());
+    let trailer = Trailer::decode(&Vec::from_iter(words), content.len());
+    assert_eq!(trailer.crc(), crc32c::crc32c(&content));
+    assert!((0..13).all(|page| trailer.matches(&content, page)));
+}
+
+#[test]
+fn a_leaf_with_checksums_encodes_to_its_golden_bytes() {
+    let position = ValuePlace::new(0x0001_0203, 5);
+    let mut inline = b"value".to_vec();
+    append_checksum(b"k/a", &mut inline, false);
+    let mut separated = position.0.to_le_bytes().to_vec();
+    separated.extend(cell_checksum(b"k/b", b"value").to_le_bytes());
+    let mut long = Vec::new();
+    let checksum = Some(checksum_of(b"value"));
+    LongValue::new(Place::Segment(position), b"v", checksum).append_to(b"hd", &mut long);
+    append_checksum(b"k/c", &mut long, true);
+    let mut page = leaf(b"k/");
+    for (key, payload) in [(b"k/a", &inline), (b"k/b", &separated), (b"k/c", &long)] {
+        let cell = NewCell {
+            key,
+            payload,
+            overflow: key != b"k/a",
+            has_checksum: true,
+        };
+        page.insert_new(page.count(), &cell);
     }
-    let mut expected = content.clone();
-    for end in (1..=12).map(|page| page * PAGE_BYTES).chain([53_240]) {
-        expected.extend(crc32c::crc32c(&content[..end]).to_le_bytes());
-    }
-    expected.resize(14 * PAGE_BYTES, 0);
-    let mut written = None;
-    let write_at = |offset, bytes: &[u8]| {
-        written = Some((offset, bytes.to_vec()));
-        Ok(())
-    };
-    appender.close(write_at).expect("written");
-    assert!(written == Some((65_536, expected)));
+    let bytes = sealed(page, 1, 2);
+    assert_eq!(
+        hex(&bytes[14..16]),
+        "0300",
+        "overflow below, and of version 5"
+    );
+    let cells = [
+        "15c063",           // 21 bytes, and both flags; "c"
+        "0302010000000580", // the position
+        "0200686476",       // "hd" before the position, whose bytes start with "v"
+        "f0f09d9b",         // the checksum of "value"
+        "40d0f8b0",         // the checksum of the cell
+        "0cc062",           // 12 bytes, and both flags; "b"
+        "0302010000000580",
+        "bc37ddc6",
+        "09406176616c7565", // 9 bytes, and the flag of the checksum; "a", "value"
+        "040a9998",
+    ];
+    assert_eq!(hex(&bytes[PAGE_BYTES - 51..]), cells.concat());
+    let moved = position.with_suffix();
+    assert_eq!(hex(&moved.0.to_le_bytes()), "0302010000800580");
+    assert_eq!((moved.offset(), moved.value_len()), (0x0001_0203, 1));
 }
 
 #[test]
@@ -123,7 +157,7 @@ fn a_branch_page_encodes_to_its_golden_bytes() {
     page.insert_cell(1, (b"m", &[]), &child(9, true).encode(), false);
     page.note_overflow_below();
     let bytes = sealed(page, 1, 2);
-    assert_eq!(hex(&bytes[4..16]), "02010200cb0f000000000100");
+    assert_eq!(hex(&bytes[4..16]), "02010200cb0f000000000300");
     assert_eq!(hex(&bytes[32..48]), "00000000e60f00000000006dcb0f0100");
     let cells = [
         "18006d", // 24 bytes, "m"
@@ -155,6 +189,7 @@ fn a_meta_page_encodes_to_its_golden_bytes() {
     let mut state = StoreState {
         number: StateNumber(3),
         applied: Applied { term: 4, index: 5 },
+        saved_bytes: Some(0),
         ..StoreState::default()
     };
     state.roots[1] = Root {
@@ -170,12 +205,12 @@ fn a_meta_page_encodes_to_its_golden_bytes() {
         end: 64,
         directory: Some(PageNumber(9)),
         segments: Some(PageNumber(0x0a0b)),
-        is_version_2: false,
+        older_version: None,
     };
     let bytes = meta.encode();
     let expected = [
         "5641525645425400", // "VARVEBT\0"
-        "03000000",         // version
+        "05000000",         // version
         "00100000",         // bytes of a page
         "0700000000000000",
         "0300000000000000",
@@ -194,7 +229,11 @@ fn a_meta_page_encodes_to_its_golden_bytes() {
     older[508..512].copy_from_slice(&[0x6d, 0xed, 0x31, 0xa8]);
     let expected = Box::new(Meta {
         segments: None,
-        is_version_2: true,
+        older_version: Some(2),
+        state: StoreState {
+            saved_bytes: None,
+            ..state
+        },
         ..meta
     });
     assert_eq!(
@@ -221,7 +260,10 @@ fn a_count_and_the_meta_page_of_its_store_encode_to_their_golden_bytes() {
         let payload = [&count.encode()[..], b"rest"].concat();
         assert_eq!(Count::split(&payload), (Some(count), &b"rest"[..]));
     }
-    let mut meta = Meta::default();
+    let mut meta = Meta {
+        older_version: Some(4),
+        ..Meta::default()
+    };
     meta.state.saved_bytes = Some(0x0102);
     let bytes = meta.encode();
     assert_eq!(
@@ -256,10 +298,10 @@ fn meta_page_decoding_distinguishes_blank_foreign_corrupt_and_unsupported_pages(
         Meta::decode(&bytes, PageNumber(0)),
         FoundMeta::Valid(_)
     ));
-    bytes[8] = 5;
+    bytes[8] = 6;
     seal(&mut bytes);
     assert!(
-        matches!(Meta::decode(&bytes, PageNumber(0)), FoundMeta::Version(what) if what.contains("version 5"))
+        matches!(Meta::decode(&bytes, PageNumber(0)), FoundMeta::Version(what) if what.contains("version 6"))
     );
     bytes[8] = 2;
     bytes[13] = 0x20;

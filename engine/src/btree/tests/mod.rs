@@ -3,6 +3,7 @@
 
 mod free_map;
 mod golden;
+mod headers;
 #[cfg(loom)]
 mod models;
 #[cfg(loom)]
@@ -26,6 +27,7 @@ fn insert(page: &mut TreePage, key: &[u8], value: &[u8]) -> bool {
         key,
         payload: value,
         overflow: false,
+        has_checksum: false,
     };
     match page.find(key) {
         Ok(_) => false,

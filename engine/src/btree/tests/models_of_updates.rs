@@ -2,7 +2,7 @@
 //! that seals the leaf.
 //!
 //! The only tree is a leaf with one value-log position, modelled as the number of the state that
-//! wrote it. The position is stored in two halves, so a torn read is possible.
+//! wrote it. The position and its checksum are stored apart, so a torn read is possible.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,7 +12,7 @@ use loom::sync::atomic::AtomicU32;
 use loom::thread;
 
 use crate::btree::file::{Pin, PublishedStates};
-use crate::btree::page::{PageNumber, PathStep, StateNumber, StoreState, ValuePlace};
+use crate::btree::page::{CheckedPlace, PageNumber, PathStep, StateNumber, StoreState, ValuePlace};
 use crate::btree::value_log::Updates;
 
 struct Store {
@@ -21,8 +21,11 @@ struct Store {
     leaves: [[AtomicU32; 2]; 4],
 }
 
-fn position(StateNumber(number): StateNumber) -> ValuePlace {
-    ValuePlace(number << 32 | number)
+fn position(StateNumber(number): StateNumber) -> CheckedPlace {
+    CheckedPlace {
+        place: ValuePlace(number),
+        checksum: number as u32,
+    }
 }
 
 fn leaf_of(state: &StoreState) -> PageNumber {
@@ -39,14 +42,17 @@ impl Store {
         store
     }
 
-    fn set(&self, PageNumber(leaf): PageNumber, position: ValuePlace) {
-        self.leaves[leaf as usize][0].store(position.0 as u32, Relaxed);
-        self.leaves[leaf as usize][1].store((position.0 >> 32) as u32, Relaxed);
+    fn set(&self, PageNumber(leaf): PageNumber, position: CheckedPlace) {
+        self.leaves[leaf as usize][0].store(position.place.0 as u32, Relaxed);
+        self.leaves[leaf as usize][1].store(position.checksum, Relaxed);
     }
 
-    fn seen(&self, pin: &Pin) -> ValuePlace {
+    fn seen(&self, pin: &Pin) -> CheckedPlace {
         let [low, high] = &self.leaves[leaf_of(pin).0 as usize];
-        ValuePlace(u64::from(low.load(Relaxed)) | u64::from(high.load(Relaxed)) << 32)
+        CheckedPlace {
+            place: ValuePlace(low.load(Relaxed).into()),
+            checksum: high.load(Relaxed),
+        }
     }
 
     /// Updates the leaf in place if possible, and otherwise copies it, as `WriteBatch` does.

@@ -23,9 +23,8 @@ pub(crate) enum Goal {
 #[derive(Debug, Clone)]
 pub(crate) struct VacuumPass {
     pub(crate) goal: Goal,
-    /// The value-log segments whose checksums this pass has verified, which it does before moving their
-    /// first value.
-    pub(crate) verified: Bitmap,
+    /// The value-log segments that this pass has read, which it does before moving their first value.
+    pub(crate) read_segments: Bitmap,
     pub(crate) tree: usize,
     /// The key at which the vacuum or GC pass resumes in the current tree.
     pub(crate) key: Vec<u8>,
@@ -46,7 +45,7 @@ impl VacuumPass {
     pub(crate) fn new(goal: Goal) -> Self {
         Self {
             goal,
-            verified: Bitmap::default(),
+            read_segments: Bitmap::default(),
             tree: 0,
             key: Vec::new(),
             saved_leaves: 0,

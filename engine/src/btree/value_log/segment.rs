@@ -1,15 +1,14 @@
 //! The value log: segments of the file, to which values are appended without a header.
 //!
-//! A leaf has the [`ValuePlace`] of a value, and the table of [`Segments`] has each segment's
-//! checksum. A full segment also gets a [`Trailer`] with checksums of its pages.
+//! A leaf has the [`ValuePlace`] of a value and its checksum. The table of [`Segments`] has a
+//! checksum of each whole segment, with which the scrub reads the values in the order of the file.
 //!
 //! Invariants:
 //! - Published bytes of a segment never change. Only the *tail*, the newest segment, grows.
 //! - Exactly one cell refers to a live value, so a segment is free when its live bytes reach 0.
-//! - A segment that existed when the store was opened is verified before it grows. A full one never
-//!   grows. Neither does one that was found damaged, because its values share one checksum.
-//! - A trailer does not count as published bytes. If the batch that wrote it is dropped, or cannot
-//!   allocate the next segment, later values may overwrite it.
+//! - A segment that was full when the store was opened never grows, because it may have a [`Trailer`].
+//! - A segment's checksum is continued over new values, and never computed anew. It is wrong if a
+//!   damaged value was moved there. So the scrub reports damage for as long as the file has it.
 
 use rustc_hash::FxHashMap;
 
@@ -60,8 +59,7 @@ impl Segment {
         taken.saturating_sub(self.live).into()
     }
 
-    /// Returns the place for the checksum trailer of segment `index`, if it is full and has room
-    /// for one.
+    /// Returns the place at which an older format may have put the trailer of segment `index`.
     pub(crate) fn trailer_place(self, index: usize) -> Option<ValuePlace> {
         let length = usize::from(self.length);
         let offset = index as u64 * SEGMENT_BYTES + length as u64;
@@ -92,10 +90,6 @@ pub(crate) struct Segments {
     /// born in the first state.
     births: Vec<StateNumber>,
     tail: Option<usize>,
-    /// The running per-page checksums of the value-log segment being appended to. After the store is opened,
-    /// the first write batch computes them.
-    pub(crate) tail_trailer: Option<Trailer>,
-    is_suspect: bool,
     pub(crate) count: u64,
     pub(crate) live_bytes: u64,
     pub(crate) dead_bytes: u64,
@@ -127,18 +121,6 @@ impl Segments {
 
     pub(crate) fn tail(&self) -> Option<(usize, Segment)> {
         self.tail.map(|index| (index, self.table[index]))
-    }
-
-    /// Notes that the store may be damaged. After the first call, the next value begins a new
-    /// segment, because the page cache may hide damage in the tail.
-    pub(crate) fn suspect_damage(&mut self) {
-        if !std::mem::replace(&mut self.is_suspect, true) {
-            self.tail = None;
-        }
-    }
-
-    pub(crate) fn is_suspect(&self) -> bool {
-        self.is_suspect
     }
 
     fn set(&mut self, index: usize, new: Segment) {
@@ -173,7 +155,6 @@ impl Segments {
             && appender.written.contains_key(&index)
         {
             self.tail = Some(index);
-            self.tail_trailer = Some(appender.trailer);
         }
         for (&index, &bytes) in &appender.removed {
             let old = self.get(index);
@@ -198,10 +179,10 @@ pub(crate) struct Appender {
     /// Index and table entry of the value-log segment being appended to. The metadata excludes
     /// values that are still buffered.
     tail: Option<(usize, Segment)>,
-    /// The running checksums of the segment that values are appended to.
-    trailer: Trailer,
     /// Appended values that are not written to the file yet.
     buffer: Vec<u8>,
+    /// Whether one of the buffered values is damaged.
+    has_damage: bool,
     /// The file offset of the buffered values.
     offset: u64,
     /// The segments that this batch has written to, by index.
@@ -216,14 +197,13 @@ pub(crate) struct Appender {
 
 impl Appender {
     /// Continues in a published value segment. The batch must have no tail yet.
-    pub(crate) fn continue_in(&mut self, index: usize, segment: Segment, trailer: Trailer) {
+    pub(crate) fn continue_in(&mut self, index: usize, segment: Segment) {
         self.inherited = Some(index);
-        self.set_tail(index, segment, trailer);
+        self.set_tail(index, segment);
     }
 
-    fn set_tail(&mut self, index: usize, segment: Segment, trailer: Trailer) {
+    fn set_tail(&mut self, index: usize, segment: Segment) {
         self.tail = Some((index, segment));
-        self.trailer = trailer;
         self.offset = index as u64 * SEGMENT_BYTES + u64::from(segment.length);
     }
 
@@ -231,7 +211,7 @@ impl Appender {
     /// that is [abandoned](Appender::abandon).
     pub(crate) fn begin(&mut self, extent: Extent) -> Option<Extent> {
         let before = self.tail;
-        self.set_tail(extent.page.group(), Segment::default(), Trailer::default());
+        self.set_tail(extent.page.group(), Segment::default());
         self.abandon(before?.0)
     }
 
@@ -254,10 +234,7 @@ impl Appender {
     /// Returns whether the tail segment of the value log has room for `length` bytes.
     pub(crate) fn has_room(&self, length: usize) -> bool {
         self.tail.is_some_and(|(_, tail)| {
-            let used = usize::from(tail.length) + self.buffer.len();
-            // A segment that is not full takes any value, even if that leaves no room for a
-            // checksum trailer.
-            used + length <= MAX_BYTES_WITH_TRAILER || used < MIN_FULL_BYTES.into()
+            usize::from(tail.length) + self.buffer.len() + length <= SEGMENT_CAPACITY
         })
     }
 
@@ -272,7 +249,7 @@ impl Appender {
 
     /// Appends a value for which the tail segment of the value log has room.
     pub(crate) fn push(&mut self, value: &[u8]) -> ValuePlace {
-        debug_assert!(value.len() <= MAX_SEGMENT_VALUE_BYTES);
+        debug_assert!(self.has_room(value.len()));
         let position = ValuePlace::new(self.offset + self.buffer.len() as u64, value.len());
         // A batch with one value is spared the allocation of a whole segment.
         if !self.buffer.is_empty() {
@@ -282,6 +259,11 @@ impl Appender {
         self.buffer.extend_from_slice(value);
         self.bytes += value.len() as u64;
         position
+    }
+
+    /// Notes that the last appended value is damaged.
+    pub(crate) fn note_damage(&mut self) {
+        self.has_damage = true;
     }
 
     /// Removes a value. Returns its segment, if that is now [abandoned](Appender::abandon).
@@ -297,7 +279,7 @@ impl Appender {
         self.buffer.get(start..start + position.len())
     }
 
-    /// Returns the value segments to which this batch wrote values or a checksum trailer.
+    /// Returns the value segments to which this batch wrote values.
     pub(crate) fn written(&self) -> impl Iterator<Item = Extent> {
         self.written.keys().map(|index| extent_of(*index))
     }
@@ -305,77 +287,29 @@ impl Appender {
     /// Hands the buffer and its offset in the file to `write_at`. Pads the buffer to a page
     /// boundary, because the kernel would otherwise read the last page first.
     pub(crate) fn flush(&mut self, write_at: impl FnOnce(u64, &[u8]) -> Result<()>) -> Result<()> {
-        self.write(false, write_at)
-    }
-
-    /// Like [`Appender::flush`], but adds the trailer to the same write if the tail segment of the
-    /// value log is full.
-    pub(crate) fn close(&mut self, write_at: impl FnOnce(u64, &[u8]) -> Result<()>) -> Result<()> {
-        self.write(true, write_at)
-    }
-
-    fn write(
-        &mut self,
-        is_closing: bool,
-        write_at: impl FnOnce(u64, &[u8]) -> Result<()>,
-    ) -> Result<()> {
         let Some((index, mut tail)) = self.tail else {
             return Ok(());
         };
-        let start = usize::from(tail.length);
-        let mut trailer = self.trailer;
-        trailer.append(&self.buffer);
-        tail.crc = trailer.crc();
-        tail.length += self.buffer.len() as u16;
-        if is_closing && tail.trailer_place(index).is_some() {
-            trailer.encode(&mut self.buffer);
-        }
         if self.buffer.is_empty() {
             return Ok(());
         }
+        let start = usize::from(tail.length);
         let end = start + self.buffer.len();
+        tail.crc = crc32c::crc32c_append(tail.crc, &self.buffer) ^ u32::from(self.has_damage);
+        tail.length = end as u16;
         if end > start.next_multiple_of(PAGE_BYTES) {
             self.buffer
                 .resize(end.next_multiple_of(PAGE_BYTES) - start, 0);
         }
         let written = write_at(self.offset, &self.buffer);
-        // Removes the trailer and the padding from the buffer, because the batch may continue after
+        // Removes the padding from the buffer, because the batch may continue after
         // a disk-full error.
-        self.buffer.truncate(usize::from(tail.length) - start);
+        self.buffer.truncate(end - start);
         written?;
         self.buffer.clear();
+        self.has_damage = false;
         self.written.insert(index, tail);
-        self.set_tail(index, tail, trailer);
+        self.set_tail(index, tail);
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::backend::BackendError;
-
-    #[test]
-    fn a_value_segment_gets_the_same_bytes_whether_or_not_earlier_writes_of_its_trailer_failed() {
-        let written = |failures| {
-            let mut appender = Appender::default();
-            appender.begin(extent_of(1));
-            for byte in 0..5 {
-                appender.push(&[byte; 10_000]);
-            }
-            for _ in 0..failures {
-                let fail = |_, _: &[u8]| Err(BackendError::BrokenBatch(String::new()));
-                appender.close(fail).unwrap_err();
-            }
-            appender.push(&[9; 100]);
-            let mut written = Vec::new();
-            let write_at = |_, bytes: &[u8]| {
-                written.extend_from_slice(bytes);
-                Ok(())
-            };
-            appender.close(write_at).unwrap();
-            (written, appender.tail)
-        };
-        assert!(written(2) == written(0));
     }
 }

@@ -1,4 +1,4 @@
-//! The trailer of a full value segment: checksums with which a reader verifies single pages.
+//! The trailer that format versions 3 and 4 gave a full value segment: checksums with which a reader verifies single pages.
 //!
 //! The trailer directly follows the content. Word *i* is the crc32c of the content up to the end of
 //! page *i*, so the last word is the checksum in the table. That ties a trailer to its content. A
@@ -9,7 +9,7 @@ use crate::btree::page::{PAGE_BYTES, SEGMENT_PAGES};
 const WORD_BYTES: usize = size_of::<u32>();
 
 /// The running checksums of a value segment's content.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Trailer {
     words: [u32; SEGMENT_PAGES as usize],
     /// Bytes of the segment that the trailer's checksums cover.
@@ -27,22 +27,6 @@ impl Trailer {
     /// Returns the checksum of all content.
     pub(crate) fn crc(&self) -> u32 {
         self.words[self.length.saturating_sub(1) / PAGE_BYTES]
-    }
-
-    /// Adds `bytes` to the content.
-    pub(crate) fn append(&mut self, mut bytes: &[u8]) {
-        while !bytes.is_empty() {
-            let room = PAGE_BYTES - self.length % PAGE_BYTES;
-            let (part, rest) = bytes.split_at(room.min(bytes.len()));
-            self.words[self.length / PAGE_BYTES] = crc32c::crc32c_append(self.crc(), part);
-            self.length += part.len();
-            bytes = rest;
-        }
-    }
-
-    pub(crate) fn encode(&self, to: &mut Vec<u8>) {
-        let words = &self.words[..self.length.div_ceil(PAGE_BYTES)];
-        to.extend(words.iter().flat_map(|word| word.to_le_bytes()));
     }
 
     /// Reads the segment's checksum trailer for `length` bytes of content.

@@ -6,7 +6,7 @@
 
 use rustc_hash::FxHashMap;
 
-use crate::btree::page::{PageNumber, PathStep, TreePage, ValuePlace};
+use crate::btree::page::{CheckedPlace, PageNumber, PathStep, TreePage};
 
 /// Maximum number of in-place updates of one leaf in a batch. A leaf with more is copied, which keeps
 /// the lookups short.
@@ -16,8 +16,8 @@ const MAX_PER_LEAF: usize = 16;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Update {
     slot: u16,
-    pub(crate) old: ValuePlace,
-    pub(crate) new: ValuePlace,
+    pub(crate) old: CheckedPlace,
+    pub(crate) new: CheckedPlace,
     /// Index of the previous in-place update of the same leaf in the batch's list of updates, if there is
     /// one.
     earlier: Option<u32>,
@@ -78,8 +78,8 @@ impl Updates {
         &mut self,
         tree: usize,
         leaf: PathStep,
-        old: ValuePlace,
-        new: ValuePlace,
+        old: CheckedPlace,
+        new: CheckedPlace,
     ) -> bool {
         let slot = leaf.index as u16;
         let mut count = 0;

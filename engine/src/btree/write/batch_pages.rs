@@ -3,8 +3,8 @@
 //! Invariant: all pages above a page that this batch made were made by this batch too. To know
 //! that a whole path may be changed in place, it is enough to check the leaf.
 //!
-//! Invariant: a page or value that has a checksum is verified before it moves. It may have changed since
-//! its first use, and its copy gets a new checksum.
+//! Invariant: a page that has a checksum is verified before it moves. It may have changed since
+//! its first use, and its copy gets a new checksum. A damaged value moves, and stays damaged.
 //!
 //! A leaf of an earlier state may have pending in-place updates (`updates`). They are applied to
 //! its copy, and are dropped when the leaf is freed.
@@ -15,9 +15,10 @@ use std::ops::Range;
 use crate::backend::{BackendError, Result};
 use crate::btree::file::{BatchToken, Claim, PageFile, StateView};
 use crate::btree::page::{
-    Bitmap, Extent, Freed, Kind, MAX_INLINE_ENTRY_BYTES, MAX_SEGMENT_VALUE_BYTES, MAX_SHORT_BYTES,
-    META_PAGES, OverflowRef, PageNumber, PathStep, Place, Root, StateNumber, StoreState, TreePage,
-    ValuePlace, joined, run_pages,
+    CHECKSUM_BYTES, CheckedPlace, Extent, Freed, Kind, LongValue, MAX_INLINE_ENTRY_BYTES,
+    MAX_SEGMENT_VALUE_BYTES, MAX_SHORT_BYTES, META_PAGES, OverflowRef, PageDamage, PageNumber,
+    PathStep, Place, Root, StateNumber, StoreState, TreePage, ValuePlace, checksum_of, joined,
+    run_pages,
 };
 use crate::btree::read::Path;
 use crate::btree::space::{Leftovers, Space};
@@ -107,22 +108,8 @@ impl<'b> BatchPages<'b> {
         if self.token.appender.has_tail() {
             return;
         }
-        let space = self.store.space();
-        let Some((index, segment)) = space.tail_for(claim) else {
-            return;
-        };
-        let mut trailer = space.segments().tail_trailer;
-        let is_suspect = space.segments().is_suspect();
-        drop(space);
-        if !self.page_file().may_append(index, segment, is_suspect) {
-            return;
-        }
-        if trailer.is_none() {
-            trailer = self.page_file().compute_trailer(index, segment);
-            self.store.space().set_tail_trailer(trailer);
-        }
-        if let Some(trailer) = trailer {
-            self.token.appender.continue_in(index, segment, trailer);
+        if let Some((index, segment)) = self.store.space().tail_for(claim) {
+            self.token.appender.continue_in(index, segment);
         }
     }
 
@@ -158,38 +145,12 @@ impl<'b> BatchPages<'b> {
         Ok(page)
     }
 
-    /// Returns whether a value that is about to move still matches its checksum. A segment's
-    /// checksum covers all its values, so verified segments are added to `segments` and not
-    /// verified again.
-    pub(crate) fn is_intact(&self, place: Place, segments: &mut Bitmap) -> bool {
-        match place {
-            _ if is_on(Mutation::MovedUnverified) => true,
-            Place::Segment(position) if segments.contains(position.segment() as u64) => true,
-            Place::Segment(position) => {
-                let index = position.segment();
-                let segment = self.store.space().segments().get(index);
-                // A value segment that this batch has begun is not in the table yet.
-                let is_intact =
-                    !segment.exists() || self.page_file().verify_segment_again(index, segment);
-                segments.grow(index as u64 + 1);
-                segments.set(index as u64, true);
-                is_intact
-            }
-            Place::Run(run) if self.view().has_its_checksum(run) => true,
-            Place::Run(run) => {
-                self.changed(run.page);
-                false
-            }
-        }
-    }
-
     /// Marks a page that was altered since it was first verified as corrupt, so that further reads
     /// of it fail. Returns the error.
     #[cold]
     fn changed(&self, number: PageNumber) -> BackendError {
         self.page_file().condemn(number);
-        let what = "has a wrong checksum: it has changed since it was first read";
-        self.view().damaged(number, what)
+        self.view().damaged(number, PageDamage::Changed)
     }
 
     /// Notes that not all of the store is in memory.
@@ -228,8 +189,8 @@ impl<'b> BatchPages<'b> {
         &mut self,
         tree: usize,
         leaf: PathStep,
-        old: ValuePlace,
-        new: ValuePlace,
+        old: CheckedPlace,
+        new: CheckedPlace,
     ) -> Result<bool> {
         let page = self.page(leaf.page)?;
         let may_change =
@@ -451,7 +412,7 @@ impl<'b> BatchPages<'b> {
     pub(crate) fn is_short(&self, key: &[u8], value: &[u8]) -> bool {
         value.len() <= MAX_SHORT_BYTES
             || value.len() <= self.store.inline_bytes
-                && key.len() + value.len() <= MAX_INLINE_ENTRY_BYTES
+                && key.len() + value.len() + CHECKSUM_BYTES <= MAX_INLINE_ENTRY_BYTES
     }
 
     /// Returns whether a value that fits into its leaf must stay there, because the disk is too full
@@ -469,15 +430,25 @@ impl<'b> BatchPages<'b> {
         if bytes.len() <= MAX_SEGMENT_VALUE_BYTES {
             return Ok(Place::Segment(self.append(bytes)?));
         }
-        self.store_in_run(bytes)
+        self.store_in_run(bytes, true)
     }
 
-    pub(super) fn store_in_run(&mut self, bytes: &[u8]) -> Result<Place> {
+    /// Like [`BatchPages::store_outside`], but the scrub will report the segment or run.
+    pub(super) fn store_damaged(&mut self, bytes: &[u8]) -> Result<Place> {
+        if bytes.len() > MAX_SEGMENT_VALUE_BYTES {
+            return self.store_in_run(bytes, false);
+        }
+        let position = self.append(bytes)?;
+        self.token.appender.note_damage();
+        Ok(Place::Segment(position))
+    }
+
+    pub(super) fn store_in_run(&mut self, bytes: &[u8], is_intact: bool) -> Result<Place> {
         let pages = run_pages(bytes.len());
         let page_file = self.page_file();
         let extent =
             self.allocate(|space, claim| space.allocate_for_batch(page_file, pages, claim))?;
-        self.write_run(extent, bytes)
+        self.write_run(extent, bytes, is_intact)
     }
 
     /// Returns whether `value` can be appended to the value log, and starts a new segment if
@@ -503,7 +474,7 @@ impl<'b> BatchPages<'b> {
     }
 
     fn begin_segment(&mut self) -> Result<()> {
-        self.close_segment()?;
+        self.flush()?;
         let page_file = self.page_file();
         let extent = self.allocate(|space, claim| space.allocate_segment(page_file, claim))?;
         self.continue_in(extent);
@@ -533,17 +504,9 @@ impl<'b> BatchPages<'b> {
         self.token.appender.flush(write_at)
     }
 
-    /// Writes the appended values to the file before the batch leaves their segment. Adds the
-    /// checksum trailer if the segment is full.
-    fn close_segment(&mut self) -> Result<()> {
-        let page_file = self.store.page_file();
-        let write_at = |offset, bytes: &[u8]| page_file.write_values(offset, bytes);
-        self.token.appender.close(write_at)
-    }
-
-    fn write_run(&self, extent: Extent, value: &[u8]) -> Result<Place> {
+    fn write_run(&self, extent: Extent, value: &[u8], is_intact: bool) -> Result<Place> {
         self.page_file()
-            .write_run(&self.token, extent.page, value)?;
+            .write_run(&self.token, extent.page, value, is_intact)?;
         Ok(Place::Run(OverflowRef {
             page: extent.page,
             birth: self.birth(),
@@ -581,40 +544,64 @@ impl<'b> BatchPages<'b> {
         }
     }
 
-    /// Copies the bytes at `old` to a new location, before page `cut` if `cut` is set. Returns
-    /// `None` if there is no room before the cut, or if the bytes are corrupt. Corruption is
-    /// recorded in the damage log.
+    /// Copies the bytes of `old` to a new place, before page `cut` if `cut` is set. Returns `None` if
+    /// there is no room before the cut. Damage is noted in the damage log, and moves along.
     pub(crate) fn move_value(
         &mut self,
-        old: Place,
+        old: &LongValue<'_>,
         cut: Option<PageNumber>,
         copy: &mut Vec<u8>,
     ) -> Result<Option<Place>> {
         let page_file = self.page_file();
-        let Ok(bytes) = page_file.working(&self.token).bytes(old) else {
+        let view = page_file.working(&self.token);
+        let Ok(bytes) = view.unverified(old.place) else {
             return Ok(None);
         };
-        let new = if let Place::Run(run) = old {
+        let is_intact = view.outside(old).is_ok() || is_on(Mutation::MovedUnverified);
+        let new = if let Place::Run(run) = old.place {
             let limit = cut.unwrap_or(PageNumber(page_file.end()));
             let Some(extent) = self.space()?.allocate_below(run.pages(), limit)? else {
                 return Ok(None);
             };
-            self.write_run(extent, bytes)?
+            self.write_run(extent, bytes, is_intact)?
         } else {
             bytes.clone_into(copy);
-            if let Some(cut) = cut
-                && !self.token.appender.has_room_before(copy.len(), cut)
-            {
-                let Some(extent) = self.space()?.allocate_segment_below(cut)? else {
-                    return Ok(None);
-                };
-                self.close_segment()?;
-                self.continue_in(extent);
-            }
-            Place::Segment(self.append(copy)?)
+            let needs_suffix = old.checksum.is_none();
+            let Some(new) = self.append_moved(copy, needs_suffix, is_intact, cut)? else {
+                return Ok(None);
+            };
+            Place::Segment(new)
         };
-        self.free_value(old)?;
+        self.free_value(old.place)?;
         Ok(Some(new))
+    }
+
+    /// Appends a moving value to a segment that ends before `cut`, if there is room.
+    fn append_moved(
+        &mut self,
+        bytes: &mut Vec<u8>,
+        needs_suffix: bool,
+        is_intact: bool,
+        cut: Option<PageNumber>,
+    ) -> Result<Option<ValuePlace>> {
+        if needs_suffix {
+            let checksum = checksum_of(bytes) ^ u32::from(!is_intact);
+            bytes.extend_from_slice(&checksum.to_le_bytes());
+        }
+        if let Some(cut) = cut
+            && !self.token.appender.has_room_before(bytes.len(), cut)
+        {
+            let Some(extent) = self.space()?.allocate_segment_below(cut)? else {
+                return Ok(None);
+            };
+            self.flush()?;
+            self.continue_in(extent);
+        }
+        let new = self.append(bytes)?;
+        if !is_intact {
+            self.token.appender.note_damage();
+        }
+        Ok(Some(if needs_suffix { new.with_suffix() } else { new }))
     }
 
     /// Whether a checkpoint may hold pages of this birth (creating state).

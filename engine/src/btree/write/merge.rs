@@ -7,7 +7,7 @@
 use super::batch_pages::BatchPages;
 use crate::backend::Result;
 use crate::btree::page::{
-    BODY_BYTES, Cells, Child, NewCell, PageNumber, PathStep, Root, TreePage, joined, plus,
+    BODY_BYTES, Cells, Child, PageNumber, PathStep, Root, TreePage, joined, plus,
 };
 
 /// Merge threshold: a page with fewer bytes in use is merged with a sibling.
@@ -126,11 +126,7 @@ pub(super) fn try_merge(
     } else {
         joined(right.key_parts(0))
     };
-    let first = NewCell {
-        key: &key,
-        payload: right.payload(0),
-        overflow: right.payload_is_overflow(0),
-    };
+    let first = right.cell_with(0, &key);
     let cells = Cells::of_merged(left, right, &first);
     let all = 0..cells.count();
     if cells.needed_bytes(&all) > most_bytes {

@@ -10,9 +10,7 @@
 use super::batch_pages::BatchPages;
 use super::{merge, spill};
 use crate::backend::Result;
-use crate::btree::page::{
-    BODY_BYTES, Cells, NewCell, PageNumber, PathStep, Root, TreePage, joined,
-};
+use crate::btree::page::{BODY_BYTES, Cells, PageNumber, PathStep, Root, TreePage, joined};
 
 /// The leaves of a branch are packed only if that saves at least `leaves / MIN_SAVED_DIVISOR` of
 /// them.
@@ -137,11 +135,8 @@ fn fill_from_right(pages: &mut BatchPages<'_>, parent: PageNumber, index: usize)
     let branch = pages.page(parent)?;
     let left = pages.updated(branch.child_page(index))?;
     let right = pages.updated(branch.child_page(index + 1))?;
-    let first = NewCell {
-        key: &joined(right.key_parts(0)),
-        payload: right.payload(0),
-        overflow: right.payload_is_overflow(0),
-    };
+    let key = joined(right.key_parts(0));
+    let first = right.cell_with(0, &key);
     let cells = Cells::of_merged(&left, &right, &first);
     let fitting = (left.count() + 1..cells.count()).take_while(|end| cells.fits(0..*end));
     if let Some(split) = fitting.last() {

@@ -60,6 +60,7 @@ pub(super) fn redistribute(
         key: &separator,
         payload: &placeholder,
         overflow: false,
+        has_checksum: false,
     };
     if !try_insert(&mut branch, left_index + 1, &cell) {
         return Ok(false);

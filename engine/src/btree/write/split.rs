@@ -39,8 +39,7 @@ pub(crate) fn try_insert(page: &mut TreePage, index: usize, cell: &NewCell<'_>) 
             page.rebuild(prefix);
         }
     }
-    let suffix = &cell.key[page.prefix_len()..];
-    page.insert_cell(index, (suffix, &[]), cell.payload, cell.overflow);
+    page.insert_new(index, cell);
     true
 }
 

@@ -7,13 +7,14 @@
 //! sealed. If the value's length is unchanged, it copies no branch either.
 
 use super::batch_pages::BatchPages;
-use super::new_value::NewValue;
+use super::new_value::{NewValue, checked_cell};
 use super::split::{self, Split};
 use super::{merge, spill};
 use crate::backend::{BackendError, Headers, Result, Sums, TreeId};
 use crate::btree::page::{
-    COPIED_BYTES, Child, Delta, Kind, LongValue, MAX_KEY_BYTES, MAX_VALUE_BYTES, NewCell,
-    PageNumber, PathStep, Place, Root, Value, ValuePlace, is_position_only, minus,
+    COPIED_BYTES, CheckedPlace, Child, Delta, Kind, LeafEntry, LongValue, MAX_KEY_BYTES,
+    MAX_VALUE_BYTES, NewCell, PageNumber, PathStep, Place, Root, cell_checksum, checksum_of,
+    is_position_only, minus,
 };
 use crate::btree::read::TreeCursor;
 
@@ -69,27 +70,24 @@ impl TreeWriter<'_, '_> {
             && is_position_only(value)
             && self.pages.has_room_for(value)?;
         let old = self.seek(key)?;
-        let place = old.and_then(Value::place);
-        let has_same_length = old.is_some_and(|old| old.len() == value.len());
-        let old_position = match old {
-            Some(Value::Separated(position)) => Some(position),
-            _ => None,
-        };
-        match old_position {
-            Some(old) if is_position_only => self.replace_position(old, value)?,
-            None if has_same_length && is_short && new.header.is_none() && self.is_bare()? => {
-                self.make_path_writable()?;
-                let leaf = self.cursor.path.leaf();
-                let payload = self.pages.page_mut(leaf.page).payload_mut(leaf.index);
-                payload.copy_from_slice(value);
-            }
-            _ => {
-                let mut payload = std::mem::take(self.payload);
-                let cell = self.pages.cell(key, new, &mut payload)?;
-                self.replace_cell(&cell, new.counted_length())?;
-                *self.payload = payload;
-            }
+        let place = old.and_then(|old| old.value.place());
+        if let Some(old) = old.and_then(|old| old.checked_place())
+            && is_position_only
+        {
+            self.replace_position(old, key, value)?;
+            return Ok(place);
         }
+        let mut payload = std::mem::take(self.payload);
+        let cell = self.pages.cell(key, new, &mut payload)?;
+        if self.fits_in_place(&cell)? {
+            self.make_path_writable()?;
+            let leaf = self.cursor.path.leaf();
+            let old = self.pages.page_mut(leaf.page).payload_mut(leaf.index);
+            old.copy_from_slice(cell.payload);
+        } else {
+            self.replace_cell(&cell, new.counted_length())?;
+        }
+        *self.payload = payload;
         Ok(place)
     }
 
@@ -100,34 +98,53 @@ impl TreeWriter<'_, '_> {
             return self.put(key, value);
         };
         let mut payload = Vec::new();
-        LongValue::new(self.pages.store_in_run(value)?, copied).append_to(&[], &mut payload);
-        let cell = NewCell {
-            key,
-            payload: &payload,
-            overflow: true,
-        };
-        self.put_cell(&cell, value.len())
+        let place = self.pages.store_in_run(value, true)?;
+        LongValue::new(place, copied, Some(checksum_of(value))).append_to(&[], &mut payload);
+        self.put_cell(&checked_cell(key, &mut payload, true), value.len())
     }
 
-    /// Returns whether the payload of the cell that was found is the value and nothing else.
-    fn is_bare(&self) -> Result<bool> {
-        let leaf = self.cursor.path.leaf();
-        Ok(!self.pages.page(leaf.page)?.payload_is_overflow(leaf.index))
+    /// Sets `key` to `value`, which stays in the leaf. The caller has checked that it fits.
+    pub(crate) fn put_inline(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+        let mut payload = std::mem::take(self.payload);
+        value.clone_into(&mut payload);
+        self.put_cell(&checked_cell(key, &mut payload, false), value.len())?;
+        *self.payload = payload;
+        Ok(())
+    }
+
+    /// Sets `key` to the intact `head` followed by the damaged `rest`, which no read will return.
+    pub(crate) fn put_damaged(&mut self, key: &[u8], head: &[u8], rest: &[u8]) -> Result<()> {
+        check_length(key, rest)?;
+        let mut payload = Vec::new();
+        let length = self.pages.append_damaged(key, head, rest, &mut payload)?;
+        self.put_cell(&checked_cell(key, &mut payload, true), length)
+    }
+
+    /// Returns whether `cell` and the cell that was found hold values of the same length, with a
+    /// checksum and nothing else.
+    fn fits_in_place(&self, cell: &NewCell<'_>) -> Result<bool> {
+        if !self.cursor.found || cell.overflow {
+            return Ok(false);
+        }
+        let PathStep { page, index } = self.cursor.path.leaf();
+        let leaf = self.pages.page(page)?;
+        let is_bare = leaf.has_checksum(index) && !leaf.payload_is_overflow(index);
+        Ok(is_bare && leaf.payload_range(index).len() == cell.payload.len())
     }
 
     /// Puts a cell that refers to a value of `length` bytes. No other cell may refer to that value.
     pub(crate) fn put_cell(&mut self, cell: &NewCell<'_>, length: usize) -> Result<()> {
-        if let Some(place) = self.seek(cell.key)?.and_then(Value::place) {
+        if let Some(place) = self.seek(cell.key)?.and_then(|old| old.value.place()) {
             self.pages.free_value(place)?;
         }
         self.replace_cell(cell, length)
     }
 
-    /// Moves to `key`, or to its insertion point. Returns the key's value.
+    /// Moves to `key`, or to its insertion point. Returns the key's entry.
     #[inline]
-    fn seek(&mut self, key: &[u8]) -> Result<Option<Value<'_>>> {
+    pub(super) fn seek(&mut self, key: &[u8]) -> Result<Option<LeafEntry<'_>>> {
         let root = self.root_page()?;
-        self.cursor.value(self.pages.view(), root, key)
+        self.cursor.entry(self.pages.view(), root, key)
     }
 
     /// Returns the root page. An empty tree gets an empty leaf.
@@ -142,9 +159,12 @@ impl TreeWriter<'_, '_> {
         Ok(leaf)
     }
 
-    fn replace_position(&mut self, old: ValuePlace, value: &[u8]) -> Result<()> {
-        let new = self.pages.append(value)?;
-        let bytes = new.len() as i64 - old.len() as i64;
+    fn replace_position(&mut self, old: CheckedPlace, key: &[u8], value: &[u8]) -> Result<()> {
+        let new = CheckedPlace {
+            place: self.pages.append(value)?,
+            checksum: cell_checksum(key, value),
+        };
+        let bytes = value.len() as i64 - old.place.value_len() as i64;
         if !self
             .pages
             .update(self.tree, self.cursor.path.leaf(), old, new)?
@@ -214,7 +234,7 @@ impl TreeWriter<'_, '_> {
         if self.root.page.is_none() || key.len() > MAX_KEY_BYTES {
             return Ok(false);
         }
-        let Some(place) = self.seek(key)?.map(Value::place) else {
+        let Some(place) = self.seek(key)?.map(|old| old.value.place()) else {
             return Ok(false);
         };
         if let Some(place) = place {
@@ -346,6 +366,7 @@ fn insert_child(
         key: &below.separator,
         payload: &payload,
         overflow: false,
+        has_checksum: false,
     };
     let branch = pages.page_mut(step.page);
     if split::try_insert(branch, step.index + 1, &cell) {

@@ -17,8 +17,8 @@ use super::batch_pages::BatchPages;
 use super::pack;
 use crate::backend::{MAX_TREES, Result};
 use crate::btree::page::{
-    MAX_DEPTH, PAGE_BYTES, PageNumber, PathStep, Place, Root, SEGMENT_BYTES, SEGMENT_PAGES,
-    extent_of, joined,
+    LongValue, MAX_DEPTH, PAGE_BYTES, PageNumber, PathStep, Place, Root, SEGMENT_BYTES,
+    SEGMENT_PAGES, extent_of, joined,
 };
 use crate::btree::value_log::{Goal, StepEnd, VacuumPass};
 use crate::tuning::VACUUM_STEP_BYTES;
@@ -34,11 +34,14 @@ enum Visited {
     NoRoom,
 }
 
+/// The slot of a value that is about to move, and its place and checksum.
+type Moving = (usize, LongValue<'static>);
+
 /// The rest of a vacuum or GC step's budget, in bytes.
 struct Budget {
     /// The budget for tree pages, and for the values in segments that their leaves refer to.
     visits: u64,
-    /// The budget for the values that move, and for the value segments that are verified before a
+    /// The budget for the values that move, and for the value segments that are read before a
     /// move.
     reads: u64,
     writes: u64,
@@ -252,21 +255,19 @@ impl Step<'_, '_> {
     /// Moves the values of a leaf from the pass's key on, until the budget is spent.
     fn move_values(&mut self, leaf: &mut PageNumber) -> Result<Visited> {
         let (moving, visited) = self.choose_values(*leaf)?;
-        let Some((_, first)) = moving.first() else {
+        let Some(first) = moving.first().map(|(_, long)| long.place) else {
             return Ok(visited);
         };
         if self.pages.verified(*leaf).is_err() {
             return Ok(Visited::Whole);
         }
         let view = self.pages.view();
-        if view.fetch(first.pages()) || self.pages.is_cold() {
-            view.fetch_to_move(moving.iter().map(|(_, place)| *place));
+        if view.lacks(first.pages()) || self.pages.is_cold() {
+            view.fetch_segments(moving.iter().map(|(_, long)| long.place));
         }
         let mut copy = Vec::new();
         for (slot, old) in moving {
-            if self.pages.is_intact(old, &mut self.pass.verified)
-                && let Some(new) = self.pages.move_value(old, self.pass.cut(), &mut copy)?
-            {
+            if let Some(new) = self.pages.move_value(&old, self.pass.cut(), &mut copy)? {
                 *leaf = self.pages.writable(*leaf)?;
                 self.pages.page_mut(*leaf).set_place(slot, new);
             }
@@ -274,12 +275,13 @@ impl Step<'_, '_> {
         Ok(visited)
     }
 
-    /// Returns the slots and places of the values that are to move now, and charges them to the budget.
-    fn choose_values(&mut self, leaf: PageNumber) -> Result<(Vec<(usize, Place)>, Visited)> {
+    /// Returns the values that are to move now, and charges them to the budget.
+    fn choose_values(&mut self, leaf: PageNumber) -> Result<(Vec<Moving>, Visited)> {
         let view = self.pages.view();
         let page = view.page(leaf)?;
         let first = page.find(&self.pass.key).unwrap_or_else(|slot| slot);
-        let mut moving: Vec<(usize, Place)> = Vec::new();
+        let mut moving = Vec::new();
+        let mut key = page.prefix().to_vec();
         self.budget.visit(PAGE);
         for (slot, long) in page.long_values().skip_while(|(slot, _)| *slot < first) {
             let place = long.place;
@@ -295,9 +297,12 @@ impl Step<'_, '_> {
                 return Ok((moving, Visited::Until(joined(page.key_parts(slot)))));
             }
             view.prefetch_value(place);
-            self.budget.read(bytes_to_read(self.pass, place, &moving));
+            self.budget.read(bytes_to_read(self.pass, place));
             self.budget.write(place.len() as u64);
-            moving.push((slot, place));
+            key.truncate(page.prefix_len());
+            key.extend_from_slice(page.suffix(slot));
+            let checksum = page.entry(slot).outside(&key).and_then(|it| it.checksum);
+            moving.push((slot, LongValue::new(place, &[], checksum)));
         }
         Ok((moving, Visited::Whole))
     }
@@ -343,18 +348,17 @@ fn has_room(
     has_room
 }
 
-/// Returns how many bytes must be read to verify and move the value at `place`, in addition to the
-/// values already chosen (`moving`). The first value of a segment is charged for verifying the
-/// whole segment.
-fn bytes_to_read(pass: &VacuumPass, place: Place, moving: &[(usize, Place)]) -> u64 {
+/// Returns how many bytes must be read to move the value at `place`. The first value of a segment
+/// is charged for reading the whole segment.
+fn bytes_to_read(pass: &mut VacuumPass, place: Place) -> u64 {
     let Place::Segment(position) = place else {
         return place.len() as u64;
     };
-    let segment = position.segment();
-    let is_beside = |(_, other): &(usize, Place)| matches!(other, Place::Segment(other) if other.segment() == segment);
-    if pass.verified.contains(segment as u64) || moving.iter().rev().any(is_beside) {
-        position.len() as u64
-    } else {
+    let segment = position.segment() as u64;
+    pass.read_segments.grow(segment + 1);
+    if pass.read_segments.set(segment, true) {
         SEGMENT_BYTES
+    } else {
+        position.len() as u64
     }
 }
