@@ -31,7 +31,6 @@ const MECHANISMS: &[(&str, &[Fault], CountSource)] = &[
     ("new leader seen", &[], Log(": leader is ")),
     ("membership changed", &[ReplaceMember], Log("membership changed at entry")),
     ("snapshot installed", &[ReplaceMember], Log("replaced store ")),
-    ("value updated in place", &[], Metric("varve_store_updates_in_place_total")),
     ("value stored as a delta", &[], Metric("varve_store_deltas_total")),
     ("delta in an entry applied", &[], Metric("varve_wal_applied_deltas_total")),
     ("frame in an entry applied", &[], Metric("varve_wal_applied_frames_total")),

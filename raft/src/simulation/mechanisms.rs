@@ -67,7 +67,6 @@ const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("cluster version held", ANY, |node| !u64::from(node.handle.auth().allowed_version().0)),
     ("cluster version rose to the newest", ANY, |node| (node.members().cluster_version() == ClusterVersion::NEWEST).into()),
     ("leader's clock went back", ANY, |node| has_unknown_time(node).into()),
-    ("value updated in place", ANY, |node| node.machine().backend().value_stats().updates_in_place),
     ("values swept", ANY, |node| node.machine().backend().value_stats().moved_bytes),
     ("value stored as a delta", ANY, |node| node.machine().backend().value_stats().deltas),
     ("value compressed alone", ANY, |node| node.machine().backend().value_stats().packed_values),

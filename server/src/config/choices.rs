@@ -51,7 +51,7 @@ impl Default for Engine {
 /// How a node stores new values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ValueForm {
-    /// As deltas. A busy node searches no bases.
+    /// As deltas. A busy node compresses no value itself.
     Deltas,
     /// As deltas, under any load.
     Dense,

@@ -124,7 +124,7 @@ pub struct Config {
     /// Whether new values are stored as deltas (`--value-compression delta`). It applies only if
     /// `value_compression` is `None`, and the engine does not have the setting `deltas=false`.
     pub value_deltas: bool,
-    /// Whether a busy member still searches a base for each value (`--value-compression dense`).
+    /// Whether a busy member still compresses each value (`--value-compression dense`).
     pub value_density: bool,
     /// Whether this member compresses its traffic to other members (`--peer-compression zstd`).
     pub peer_compression: bool,

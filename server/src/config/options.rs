@@ -477,8 +477,8 @@ settings! {
     Storage "unsafe-no-fsync" = "false" => unsafe_no_fsync: boolean,
         "Do not wait until writes are on the disk. Only for tests: a power loss destroys the data.";
     Storage "value-compression" = "delta",
-        "Compression of new values: delta (stores and replicates the difference from a similar\n\
-         value), dense (like delta, but also under full load, which is slower), lz4 (compresses\n\
+        "Compression of new values: delta (stores and replicates the difference from an earlier\n\
+         version), dense (like delta, but also under full load, which is slower), lz4 (compresses\n\
          each value of 1 KiB or more separately), or none. Existing values stay readable, and\n\
          members may use different settings.",
         |config, text| (config.value_deltas, config.value_density, config.value_compression) = word(text, &[

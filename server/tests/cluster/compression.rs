@@ -130,7 +130,7 @@ async fn neither_a_link_nor_a_store_carries_fewer_bytes_for_a_value_that_another
         let stored_before = leader.metric("varve_store_stored_bytes");
         let key = format!("guess{number}");
         let put = PutRequest::new(key.as_bytes(), secret.as_bytes());
-        client.put(put).await.unwrap();
+        client.put(&put).await.unwrap();
         cluster.assert_same_state().await;
         assert!(sent_bytes(leader) - sent_before >= 2.0 * secret.len() as f64);
         stored.push(leader.metric("varve_store_stored_bytes") - stored_before);

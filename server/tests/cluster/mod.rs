@@ -9,6 +9,7 @@ mod dashboards;
 mod degraded;
 mod deletion;
 mod discovery;
+mod erasure;
 mod failover;
 mod force_new_cluster;
 mod founders;
