@@ -270,10 +270,6 @@ impl Backend for Btree {
         self.store.page_file().damage_log().damage()
     }
 
-    fn suspect_damage(&self) {
-        self.store.space().suspect_damage();
-    }
-
     fn keep_twice(&self, tree: TreeId) {
         self.store.page_file().repairer().kept_twice = Some(tree);
     }

@@ -27,11 +27,11 @@ use std::sync::Arc;
 
 use varve_types::MAX_STORED_KEY_BYTES;
 
-use super::{DEAD, LATEST, LEASED};
+use super::{DEAD, LATEST, LEASED, verified};
 use crate::backend::{
     Applied, Backend, BackendError, Batch, Bounds, Direction, Encoding, Entry, Keep, MAX_TREES,
-    Original, Peek, PeekVisitor, Read, Result, Snapshot, Sums, TreeId, Visitor, break_if,
-    first_key, is_empty, put_with_copy,
+    Peek, PeekVisitor, Read, Result, Snapshot, Sums, TreeId, Visitor, break_if, first_key,
+    is_empty, put_with_copy,
 };
 use crate::forward::forward;
 
@@ -56,7 +56,13 @@ struct LongKeys<S> {
 
 /// Returns the newest state of `backend`, with its long keys.
 pub(super) fn snapshot(backend: &dyn Backend) -> Result<Arc<dyn Snapshot>> {
-    joined(backend.snapshot()?)
+    snapshot_unless(false, backend)
+}
+
+/// Like [`snapshot`]. Scans leave out a damaged trie if it `is_vacant`.
+pub(super) fn snapshot_unless(is_vacant: bool, backend: &dyn Backend) -> Result<Arc<dyn Snapshot>> {
+    let joined = joined_unless(is_vacant, backend.snapshot()?)?;
+    Ok(verified::snapshot(backend, joined))
 }
 
 /// Wraps a stored snapshot, so that reads also find its long keys.
@@ -64,11 +70,7 @@ pub(super) fn joined(stored: Arc<dyn Snapshot>) -> Result<Arc<dyn Snapshot>> {
     joined_unless(false, stored)
 }
 
-/// Like [`joined`]. Scans leave out a damaged trie if it `is_vacant`.
-pub(super) fn joined_unless(
-    is_vacant: bool,
-    stored: Arc<dyn Snapshot>,
-) -> Result<Arc<dyn Snapshot>> {
+fn joined_unless(is_vacant: bool, stored: Arc<dyn Snapshot>) -> Result<Arc<dyn Snapshot>> {
     let view = LongKeys::new(stored)?;
     Ok(match view.last_node {
         None => view.stored,
@@ -83,8 +85,13 @@ pub(super) fn begin(backend: &dyn Backend) -> Result<Box<dyn Batch + '_>> {
 
 /// Like [`begin`]. Scans leave out a damaged trie if it `is_vacant`.
 pub(super) fn begin_unless(is_vacant: bool, backend: &dyn Backend) -> Result<Box<dyn Batch + '_>> {
-    let batch = LongKeys::new(backend.begin()?)?;
-    Ok(Box::new(LongKeys { is_vacant, ..batch }))
+    let mut stored = backend.begin()?;
+    stored.keep_headers(super::headers::of_records());
+    let batch = LongKeys {
+        is_vacant,
+        ..LongKeys::new(stored)?
+    };
+    Ok(verified::batch(backend, Box::new(batch)))
 }
 
 /// Returns whether the end of the trie is damaged.
@@ -501,33 +508,6 @@ impl Batch for LongKeys<Box<dyn Batch + '_>> {
             return self.put(tree, key, value);
         }
         self.stored.put_apart(tree, key, value)
-    }
-
-    fn put_copy(
-        &mut self,
-        tree: TreeId,
-        key: &[u8],
-        value: &[u8],
-        original: Original<'_>,
-    ) -> Result<()> {
-        if is_long(key) || is_long(original.key) {
-            return self.put_near(tree, key, value);
-        }
-        self.stored.put_copy(tree, key, value, original)
-    }
-
-    fn put_like(
-        &mut self,
-        tree: TreeId,
-        key: &[u8],
-        value: &[u8],
-        length: usize,
-        like: &[(TreeId, &[u8])],
-    ) -> Result<()> {
-        if is_long(key) || like.iter().any(|(_, key)| is_long(key)) {
-            return self.put(tree, key, value);
-        }
-        self.stored.put_like(tree, key, value, length, like)
     }
 
     fn put_encoded(

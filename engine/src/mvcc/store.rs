@@ -115,7 +115,6 @@ pub struct Store {
     /// Whether the last write batch was begun but not committed. The next batch then renews the store's read
     /// snapshot, because an old one keeps space from being freed.
     is_unpublished: bool,
-    stores_deltas: bool,
     /// The number of damaged places that [`Store::mend`] has dealt with.
     pub(super) mended_places: u64,
     /// Whether the page of the long keys is damaged, and the state hash proves that it had no live one.
@@ -137,7 +136,6 @@ impl Store {
         let is_trie_vacant = is_trie_vacant(&*backend, state)?;
         let view = view_of(&*backend, state, is_trie_vacant)?;
         Ok(Self {
-            stores_deltas: backend.value_stats().stores_deltas,
             backend,
             state,
             newest: Arc::new(ArcSwap::from_pointee(view)),
@@ -241,7 +239,7 @@ impl Store {
         let added = std::mem::replace(&mut self.added, CompactBudget::NONE);
         self.survey.expire(now);
         if self.survey.is_pending() {
-            let stored = long_keys::joined_unless(self.is_trie_vacant, self.backend.snapshot()?)?;
+            let stored = long_keys::snapshot_unless(self.is_trie_vacant, &*self.backend)?;
             self.survey.step(&*stored, self.limits, now)?;
             return Ok(true);
         }
@@ -307,7 +305,6 @@ impl Store {
             max_bytes: u64::MAX,
             rules: EntryRules::newest(),
             as_etcd: false,
-            stores_deltas: self.stores_deltas,
             put_bytes: 0,
             counts: OperationCounts::default(),
         };
@@ -341,7 +338,7 @@ impl Store {
 }
 
 fn view_of(backend: &dyn Backend, state: MvccState, is_trie_vacant: bool) -> Result<View> {
-    let snapshot = long_keys::joined_unless(is_trie_vacant, backend.snapshot()?)?;
+    let snapshot = long_keys::snapshot_unless(is_trie_vacant, backend)?;
     Ok(View::new(snapshot, state))
 }
 

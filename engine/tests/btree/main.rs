@@ -10,6 +10,7 @@ use varve_engine::disk::{Disk, SimDisk};
 
 mod address_space;
 mod bulk;
+mod checksums;
 mod cold;
 mod crash;
 mod damage;
@@ -23,7 +24,6 @@ mod pace;
 mod readers;
 mod repair;
 mod scrub;
-mod trailers;
 mod vacuum;
 mod values;
 

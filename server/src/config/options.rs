@@ -240,8 +240,8 @@ settings! {
     Clustering "strict-reconfig-check" = "true" => strict_reconfig_check: boolean,
         "Refuse membership changes that would lose the quorum.";
     Clustering "peer-compression" = "zstd",
-        "Compression of outgoing peer traffic: zstd or none. With zstd, message sizes reveal how\n\
-         similar values are, even over TLS.",
+        "Compression of the transactions that this member proposes and of the snapshots that it\n\
+         sends: zstd or none.",
         |config, text| config.peer_compression = word(text, &[("zstd", true), ("none", false)])?;
     Clustering "auto-heal" = "true" => auto_heal: boolean,
         "If this member's log or store is damaged, move the files aside and let the\n\
@@ -477,8 +477,8 @@ settings! {
     Storage "unsafe-no-fsync" = "false" => unsafe_no_fsync: boolean,
         "Do not wait until writes are on the disk. Only for tests: a power loss destroys the data.";
     Storage "value-compression" = "delta",
-        "Compression of new values: delta (stores and replicates the difference from a similar\n\
-         value), dense (like delta, but also under full load, which is slower), lz4 (compresses\n\
+        "Compression of new values: delta (stores and replicates the difference from an earlier\n\
+         version), dense (like delta, but also under full load, which is slower), lz4 (compresses\n\
          each value of 1 KiB or more separately), or none. Existing values stay readable, and\n\
          members may use different settings.",
         |config, text| (config.value_deltas, config.value_density, config.value_compression) = word(text, &[

@@ -4,7 +4,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::page_file::PageFile;
-use crate::btree::page::PageNumber;
+use super::view::StateView;
+use crate::backend::Result;
+use crate::btree::page::{PageDamage, PageNumber, Place, TreePage};
 use crate::btree::repair::Repairer;
 use crate::threads::{Mutex, MutexGuard, lock};
 
@@ -13,6 +15,25 @@ pub(super) struct Repairs {
     /// A thread may take this lock while it holds any lock of the store.
     repairer: Mutex<Repairer>,
     reshaped: AtomicU64,
+}
+
+impl<'v> StateView<'v> {
+    /// Like [`StateView::page`], but verifies the page's checksum also if it was read before.
+    pub(crate) fn intact_page(&self, number: PageNumber) -> Result<&'v TreePage> {
+        let page = self.page(number)?;
+        if page.contradicts_its_checksum() {
+            return self.page_after_change(number);
+        }
+        Ok(page)
+    }
+
+    /// Reports a page that has changed since it was verified. Returns it if it can be repaired.
+    #[cold]
+    pub(super) fn page_after_change(&self, number: PageNumber) -> Result<&'v TreePage> {
+        self.damaged(number, PageDamage::Changed);
+        self.page_file.condemn(number);
+        self.page(number)
+    }
 }
 
 impl PageFile {
@@ -24,6 +45,19 @@ impl PageFile {
     /// open at that time may have put a key into the wrong leaf.
     pub(crate) fn reshaped_branches(&self) -> u64 {
         self.repairs.reshaped.load(SeqCst)
+    }
+
+    /// Restores a damaged overflow run from its second copy. Returns false if it has none.
+    #[cold]
+    pub(super) fn restore(&self, place: Place) -> bool {
+        let Place::Run(run) = place else {
+            return false;
+        };
+        if !self.repairer().has_copy(run.page) {
+            return false;
+        }
+        self.condemn(run.page);
+        self.is_verified(run.page)
     }
 
     /// Makes a damaged page readable again, if its content can be known. Returns whether it did.

@@ -89,7 +89,7 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
     fill_checksums(page_file, view, &new_pages.without_checksum, is_cold)
         .map_err(|error| store.stop_writes(error))?;
 
-    let copies = root_to_copy(&state).map(|root| copies::of_tree(page_file, view, root));
+    let copies = root_to_copy(&state).map(|root| copies::of_tree(view, root));
 
     // Takes the file's length before the sync, so that the sync makes this length durable.
     let (free_map, end) = {
@@ -118,7 +118,7 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
         directory: free_map.directory.first().copied(),
         segments: free_map.table.first().copied(),
         copies: free_map.first_copy_page(),
-        is_version_2: false,
+        older_version: None,
     };
     free_map.write(page_file, state.number, &last.free_map);
     let map_pages = free_map.replaced_by(&last.free_map);

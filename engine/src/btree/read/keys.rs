@@ -14,7 +14,7 @@ pub(crate) fn list(
     depth: usize,
     visit: &mut ListVisitor<'_>,
 ) -> ControlFlow<()> {
-    let Some(page) = view.page(number).ok().filter(|_| depth < MAX_DEPTH) else {
+    let Some(page) = view.intact_page(number).ok().filter(|_| depth < MAX_DEPTH) else {
         return visit(Listed::Lost(span));
     };
     let mut slots = 0..page.count();

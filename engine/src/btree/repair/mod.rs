@@ -64,6 +64,10 @@ impl Repairer {
         self.worth_a_try = None;
     }
 
+    pub(crate) fn has_copy(&self, number: PageNumber) -> bool {
+        copies::find(&self.checkpointed.copies, number).is_some()
+    }
+
     /// Returns the right content of page `number`, or `None` if that cannot be known.
     pub(crate) fn repair(&mut self, file: &dyn File, number: PageNumber) -> Option<Repaired> {
         let same = |bytes| Repaired {

@@ -21,7 +21,7 @@ use crate::mvcc::record::{ChangeKind, LogEntry, NewVersion};
 use crate::mvcc::state::MvccState;
 use crate::mvcc::store::Store;
 use crate::mvcc::times::mark_of_gap;
-use crate::mvcc::{DEAD, LATEST, LEASED, TIMES, UNDO_LOG};
+use crate::mvcc::{DEAD, LATEST, LEASED, META, TIMES, UNDO_LOG};
 
 type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -39,6 +39,8 @@ impl Store {
             return Ok(false);
         }
         let state = *self.view().state();
+        // Listing a tree makes the engine verify its pages, and restore those of META.
+        first_lost_span(backend, META)?;
         for tree in [UNDO_LOG, DEAD, LEASED, TIMES] {
             // Each span is found anew, because it grows when its neighbour is discarded.
             while let Some(span) = first_lost_span(backend, tree)?
