@@ -230,3 +230,32 @@ fn the_tree_that_is_kept_twice_survives_the_loss_of_all_its_pages() {
     );
     assert_whole(&disk, &model);
 }
+
+#[test]
+fn a_flipped_bit_in_the_tree_that_is_kept_twice_costs_nothing_before_its_first_copy() {
+    let (disk, model) = build(&[0], 99, |_, number| vec![number as u8]);
+    for page in of_level(&disk, 0) {
+        disk.corrupt(path(), page * PAGE_BYTES as u64 + 4000, 2)
+            .unwrap();
+    }
+    let store = open(&disk).unwrap();
+    store.keep_twice(TreeId(0));
+    compare_all(&*store.snapshot().unwrap(), &model).unwrap();
+}
+
+#[test]
+fn a_read_of_a_page_that_was_zeroed_after_its_first_read_fails_or_repairs_it() {
+    let (disk, model) = build(&[1], 2000, long_key);
+    let store = assert_whole(&disk, &model);
+    let leaves = of_level(&disk, 0);
+    zero(&disk, &of_level(&disk, 2));
+    let snapshot = store.snapshot().unwrap();
+    compare_all(&*snapshot, &model).unwrap();
+    zero(&disk, &leaves);
+    assert!(
+        snapshot
+            .get(TreeId(1), &long_key(1, 5))
+            .unwrap_err()
+            .is_damage()
+    );
+}

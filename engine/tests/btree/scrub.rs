@@ -96,11 +96,15 @@ fn two_hundred_flipped_bits_are_each_found_and_named_and_never_served() {
             );
         }
         let found = pass(&store, 1);
-        assert_eq!(found.len(), 1, "byte {at}: {found:?}");
+        // The open or a read may have repaired a branch or the free map.
+        let is_derived = bytes[first * PAGE_BYTES + 4] != 1 && errors.is_empty();
         assert!(
-            is_damage(&found[0]) && found[0].to_string().contains(&named),
-            "{found:?}"
+            found.len() == 1 || found.is_empty() && is_derived,
+            "byte {at}: {found:?}"
         );
+        let is_named =
+            |error: &BackendError| is_damage(error) && error.to_string().contains(&named);
+        assert!(found.iter().all(is_named), "{found:?}");
         by_scrub += 1;
         // The corruption is recorded only once.
         let damage = store.damage();

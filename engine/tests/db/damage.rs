@@ -212,21 +212,21 @@ fn a_rescue_names_the_lost_keys_and_copies_all_others_with_their_revisions() {
 }
 
 #[test]
-fn a_scan_never_leaves_out_a_long_key_whose_page_is_damaged() {
+fn a_rescue_corrects_a_flipped_bit_in_a_leaf() {
     let dir = tempfile::tempdir().unwrap();
-    let db = Db::open(&dir, options()).unwrap();
-    db.put(b"short", b"").unwrap();
-    db.put(&[b'M'; 2000], b"").unwrap();
-    db.close().unwrap();
-    let file = tree(dir.path());
-    let is_trie = |page: &[u8]| page[4] == 1 && page[23] == 8;
-    for (number, _) in file.chunks(4096).enumerate().filter(|it| is_trie(it.1)) {
-        overwrite(dir.path(), number * 4096, &[0; 4096]);
-    }
-    let db = Db::open(&dir, options()).unwrap();
-    db.put(b"other", b"").unwrap();
-    assert!(db.get(b"short").unwrap().is_some() && db.get(&[b'M'; 2000]).is_err());
-    assert!(db.iter(.., 0).any(|entry| entry.is_err()));
+    let store = dir.path().join("store");
+    let kv = Kv::open(&store, options()).unwrap();
+    kv.write(&puts(0..2000, b"")).unwrap();
+    kv.put(&key(1000), &MARKED[..40]).unwrap();
+    kv.close().unwrap();
+    let start = tree(&store).windows(40).position(|it| *it == MARKED[..40]);
+    flip(&store, start.unwrap());
+    let damaged = tree(&store);
+    Kv::rescue(&store, dir.path().join("rescued"), options()).unwrap();
+    let copy = Kv::open(dir.path().join("rescued"), options()).unwrap();
+    assert_eq!(copy.get(&key(1000)).unwrap().unwrap(), MARKED[..40]);
+    assert_eq!(copy.iter().unwrap().count(), 2000);
+    assert!(tree(&store) == damaged);
 }
 
 #[test]

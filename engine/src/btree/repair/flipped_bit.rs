@@ -4,7 +4,11 @@
 //! the flipped bits. In a page, each bit has a difference of its own, and no two flipped bits give
 //! one of these. Larger damage does so once in 131,072 cases, so the caller verifies the result.
 
-use crate::btree::page::{CRC_BYTES, PAGE_BYTES, checksum, stored_checksum};
+use super::survey::read;
+use crate::btree::page::{
+    CRC_BYTES, PAGE_BYTES, PageNumber, TreePage, checksum, joined, stored_checksum, verify,
+};
+use crate::disk::File;
 
 /// The polynomial of crc32c, with its bits in reverse order.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
@@ -16,6 +20,19 @@ pub(super) fn correct(page: &mut [u8; PAGE_BYTES]) -> bool {
     };
     page[bit / 8] ^= 1 << (bit % 8);
     true
+}
+
+/// Returns leaf `number`, if it has one flipped bit, and the checksums of its entries agree with the
+/// correction.
+pub(super) fn corrected_leaf(file: &dyn File, number: PageNumber) -> Option<TreePage> {
+    let mut bytes = read(file, number)?;
+    if !correct(&mut bytes) || verify(&bytes, number).is_err() {
+        return None;
+    }
+    let leaf = TreePage::parse(&bytes);
+    let is_intact = |slot| !leaf.entry(slot).is_damaged(&joined(leaf.key_parts(slot)));
+    let is_confirmed = leaf.is_leaf() && leaf.is_current() && (0..leaf.count()).all(is_intact);
+    is_confirmed.then_some(leaf)
 }
 
 fn locate(difference: u32) -> Option<usize> {

@@ -5,6 +5,7 @@
 //! | of the tree that is kept twice | its [copy](copies) in the checkpoint |
 //! | a branch with one flipped bit | the checksum [names the bit](flipped_bit), and the children confirm it |
 //! | any other branch | the [orphans]: pages that are in use, and that no root reaches |
+//! | a leaf with one flipped bit, in a read-only store | the checksum names the bit, and those of the entries confirm it |
 //!
 //! The caller writes the result over the damaged page. So the repair needs no free space and no
 //! batch, all snapshots gain from it, and a crash leaves the page no worse than it was.
@@ -53,6 +54,9 @@ pub(crate) struct Repairer {
     checkpointed: Checkpointed,
     /// The tree whose pages each checkpoint copies.
     pub(crate) kept_twice: Option<TreeId>,
+    /// Whether a flipped bit is corrected in any leaf. That is for a rescue, whose file stays as it is.
+    /// A store in use does not overwrite keys that it has no other source for.
+    pub(crate) corrects_leaves: bool,
     /// The pages that a repair may help, once the trees were walked. Repeated reads of a damaged leaf
     /// therefore cost no further walk.
     worth_a_try: Option<FxHashSet<PageNumber>>,
@@ -76,6 +80,12 @@ impl Repairer {
         };
         if let Some(bytes) = copies::find(&self.checkpointed.copies, number) {
             return Some(same(bytes));
+        }
+        if self.corrects_leaves
+            && let Some(leaf) = flipped_bit::corrected_leaf(file, number)
+            && leaf.birth() <= self.checkpointed.state.number
+        {
+            return Some(same(leaf.sealed_bytes()));
         }
         if (self.worth_a_try.as_ref()).is_some_and(|pages| !pages.contains(&number)) {
             return None;

@@ -11,7 +11,7 @@
 use rustc_hash::FxHashSet;
 
 use super::separators;
-use super::survey::{Spot, Survey};
+use super::survey::{Spot, Survey, read};
 use crate::backend::{Sums, TreeId};
 use crate::btree::page::{
     Child, Kind, MAX_DEPTH, META_PAGES, PageNumber, StateNumber, TreePage, is_in, joined, minus,
@@ -82,7 +82,7 @@ fn is_unreached(survey: &Survey<'_>, number: PageNumber) -> bool {
 
 /// Returns the length of the overflow run that starts at `number`. Its value may resemble pages.
 fn pages_of_run(survey: &Survey<'_>, number: PageNumber) -> Option<u64> {
-    let page = TreePage::parse(&survey.bytes(number)?);
+    let page = TreePage::parse(&read(survey.file, number)?);
     let is_run = page.kind() == Some(Kind::Overflow) && page.number() == number;
     is_run.then(|| run_pages(page.run_length()))
 }

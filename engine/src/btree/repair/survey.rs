@@ -114,16 +114,9 @@ impl<'s> Survey<'s> {
         page.is_leaf() || (0..page.count()).all(is_right)
     }
 
-    pub(super) fn bytes(&self, number: PageNumber) -> Option<[u8; PAGE_BYTES]> {
-        let mut bytes = [0; PAGE_BYTES];
-        let offset = number.0.checked_mul(PAGE_BYTES as u64)?;
-        self.file.read_exact_at(&mut bytes, offset).ok()?;
-        Some(bytes)
-    }
-
     /// Returns a leaf or a branch, and whether a flipped bit was corrected in it.
     pub(super) fn page(&self, number: PageNumber) -> Option<(TreePage, bool)> {
-        let mut bytes = self.bytes(number)?;
+        let mut bytes = read(self.file, number)?;
         let is_corrected = flipped_bit::correct(&mut bytes);
         page::verify(&bytes, number).ok()?;
         let page = TreePage::parse(&bytes);
@@ -146,4 +139,11 @@ impl<'s> Survey<'s> {
         let holes = self.holes.iter().map(|hole| hole.link.page);
         self.readable.keys().copied().chain(holes).collect()
     }
+}
+
+pub(super) fn read(file: &dyn File, number: PageNumber) -> Option<[u8; PAGE_BYTES]> {
+    let mut bytes = [0; PAGE_BYTES];
+    let offset = number.0.checked_mul(PAGE_BYTES as u64)?;
+    file.read_exact_at(&mut bytes, offset).ok()?;
+    Some(bytes)
 }

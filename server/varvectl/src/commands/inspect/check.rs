@@ -93,7 +93,12 @@ fn check_store(target: &InspectTarget, has_revisions: bool, note: &mut Note<'_>)
     };
     let pages = counted(report.pages, "page");
     let entries = counted(report.entries, "entry");
-    note("store", Ok(format!("{pages}, {entries}")));
+    // Opening and reading repair some pages, but only in this process's memory.
+    let repaired = store.damage().first;
+    note(
+        "store",
+        repaired.map_or(Ok(format!("{pages}, {entries}")), Err),
+    );
     if has_revisions {
         let checked = check_revisions(store);
         note("revisions", checked.map_err(|error| error.to_string()));
