@@ -95,6 +95,7 @@
 //!    continue. The next open recovers every acknowledged write.
 //! 5. A batch that hits a damaged page fails without affecting other batches. Its writer gets the
 //!    error only after a checkpoint has advanced past the batch, so no later open applies it.
+//!    [`Db::rescue`] and [`Kv::rescue`] copy the readable keys of a damaged store.
 //! 6. The directory stays locked until the database and the last of its readers are dropped.
 //! 7. A write that bypasses the log, which is a load or a large transaction, takes effect after all
 //!    batches that were submitted before it.

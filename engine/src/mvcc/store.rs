@@ -101,7 +101,7 @@ pub struct Store {
     state: MvccState,
     newest: Arc<ArcSwap<View>>,
     scratch: Scratch,
-    survey: Survey,
+    pub(super) survey: Survey,
     limits: DeletionLimits,
     /// The entries and bytes of history written since the last cleanup step ([`Store::tidy`]), used to size
     /// the next step. During a deferred range deletion, the bytes of puts count too, so that cleanup outpaces

@@ -11,6 +11,7 @@ use crate::backend::{
     ALL_KEYS, Backend, Direction, KeySpan, Listed, Read, TreeId, Upkeep, break_if, break_on_error,
     first_key, lost_spans,
 };
+use crate::mvcc::deletion::Survey;
 use crate::mvcc::entries::{
     decode, decode_change, has_all_metadata, has_fields, peek, peek_scan, revision_of, whole_unless,
 };
@@ -61,6 +62,11 @@ impl Store {
     pub fn tidy_and_mend(&mut self, upkeep: &mut Upkeep, now: Instant, idle: bool) -> Result<bool> {
         self.mend()?;
         match self.tidy(upkeep, now, idle) {
+            // A deletion does not need its survey. It is refused if it meets the same damage.
+            Err(error) if error.is_damage() && self.survey.is_pending() => {
+                self.survey = Survey::default();
+                Ok(true)
+            }
             Err(error) if error.is_damage() => {
                 let is_mended = self.mend()? | self.forget_unreadable_changes()?;
                 is_mended.then_some(true).ok_or(error)

@@ -2,7 +2,7 @@
 
 use varve_engine::mvcc::SnapshotSource;
 use varve_types::{
-    ApiError, Command, Compare, CompareTarget, DeleteRangeRequest, PutRequest, RequestOp,
+    ApiError, Command, Compare, CompareTarget, DeleteRangeRequest, KeyRange, PutRequest, RequestOp,
     TxnRequest,
 };
 
@@ -65,6 +65,27 @@ fn only_the_command_that_needs_a_lost_key_is_refused_and_no_replay_revives_it() 
 }
 
 #[test]
+fn a_compaction_goes_on_after_an_announced_deletion_has_met_a_lost_leaf() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, leaf) = member(dir.path());
+    store.close();
+    pages::zero(&Kind::Member.store_file(dir.path()), leaf);
+    let store = Kind::Member.open(dir.path());
+    let all = DeleteRangeRequest {
+        range_end: b"l",
+        ..DeleteRangeRequest::key(b"k")
+    };
+    let deletion = Command::DeleteRange(all);
+    let announcement = TxnRequest {
+        failure: vec![RequestOp::DeleteRange(all)],
+        ..TxnRequest::default()
+    };
+    store.apply(&Command::Txn(announcement)).unwrap();
+    assert_eq!(store.apply(&deletion), Err(Damaged));
+    store.compact();
+}
+
+#[test]
 fn after_a_replay_over_a_lost_leaf_each_key_has_its_acknowledged_value_or_fails() {
     let dir = tempfile::tempdir().unwrap();
     let (store, leaf) = member(dir.path());
@@ -121,4 +142,24 @@ fn a_snapshot_fails_until_lost_history_is_compacted() {
     assert!(has_snapshot());
     store.close();
     assert!(Kind::Member.open(dir.path()).is_intact());
+}
+
+#[test]
+fn a_scan_never_leaves_out_a_long_key_whose_page_is_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Kind::Member.open(dir.path());
+    let long = [b'M'; 2000];
+    store.apply(&command(&long, b"")).unwrap();
+    store.checkpoint();
+    store.close();
+    let file = Kind::Member.store_file(dir.path());
+    pages::zero(&file, pages::first_leaf(&file, 7));
+    let store = Kind::Member.open(dir.path());
+    store.apply(&command(b"short", b"")).unwrap();
+    assert_eq!(
+        (store.get(b"short"), store.get(&long)),
+        (Ok(Some(Vec::new())), Err(Damaged))
+    );
+    let count = store.view().unwrap().count(KeyRange::From(b"\0"), 0);
+    assert!(count.unwrap_err().is_damage());
 }

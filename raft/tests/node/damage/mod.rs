@@ -14,7 +14,8 @@ use std::path::Path;
 use tempfile::TempDir;
 use varve_engine::conformance::Random;
 use varve_types::{
-    AuthChange, Command, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    AuthChange, Command, DeleteRangeRequest, KeyRange, LeaseGrantRequest, LeaseRevokeRequest,
+    PutRequest,
 };
 
 use self::stores::{Damaged, Kind, Open, files, value_at};
@@ -207,6 +208,9 @@ impl Trial<'_> {
         let lost = self.read(&store, &model);
         self.write(&store, &mut model, &lost);
         store.compact();
+        if random.below(2) == 0 {
+            store.vacuum();
+        }
         store.close();
         self.restart_and_rescue(dir.path(), &model, &lost);
     }
@@ -224,6 +228,12 @@ impl Trial<'_> {
         self.worst.keys = self.worst.keys.max(lost.len());
         if let Some(view) = store.view() {
             let (revision, old) = &self.template.history;
+            let live = model.values().flatten().count() as i64;
+            let count = view.count(KeyRange::From(b"\0"), 0).ok();
+            assert!(
+                count == Some(live) || !lost.is_empty(),
+                "counts {count:?} keys"
+            );
             let lost = lost_keys(old, |key| value_at(&view, key, *revision));
             self.worst.old_versions = self.worst.old_versions.max(lost.len());
         }

@@ -209,6 +209,18 @@ impl Open {
         });
     }
 
+    pub(super) fn vacuum(&self) {
+        match self {
+            Self::Member(node) => {
+                let (responder, done) = answer();
+                node.handle().defragment(responder);
+                done.recv_timeout(TIMEOUT).unwrap().unwrap();
+            }
+            Self::Db(db) => db.vacuum().unwrap(),
+            Self::Kv(kv) => kv.vacuum().unwrap(),
+        }
+    }
+
     pub(super) fn checkpoint(&self) {
         match self {
             Self::Member(node) => drop(node.handle().checkpoint().unwrap()),
