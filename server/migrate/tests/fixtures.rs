@@ -14,7 +14,7 @@ use common::{answers, assert_same, data, export, import, nodes, open, settings, 
 use tempfile::tempdir;
 use varve_migrate::{cli, export_view};
 use varve_raft::{stored_auth, stored_members};
-use varve_types::{Access, AlarmKind, AuthChange};
+use varve_types::{Access, AlarmKind, AuthChange, Command, KeyRange, PutRequest};
 
 #[test]
 fn an_imported_snapshot_answers_reads_like_etcd_and_keeps_leases_and_users() {
@@ -142,6 +142,54 @@ fn an_export_can_be_imported_again() {
         stored_members(&first).unwrap(),
         stored_members(&second).unwrap()
     );
+}
+
+#[test]
+fn an_export_of_a_damaged_store_has_the_readable_keys_names_the_others_and_fails() {
+    let dir = tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name);
+    import(&data("etcd-3.5.1.snapshot"), &path("first")).unwrap();
+    let value = b"a value that decays".repeat(10);
+    let mut store = open(&path("first"));
+    let view = store.view();
+    let mut txn = store.begin(Default::default()).unwrap();
+    let put = Command::Put(PutRequest::new(b"decays", &value));
+    txn.apply(&put).unwrap();
+    txn.publish(view.applied()).unwrap();
+    store.backend().checkpoint().unwrap();
+    let all = KeyRange::From(b"\0");
+    let keys = view.count(all, 0).unwrap();
+    let revision = view.revision();
+    let leases = view.leases().unwrap();
+    drop((view, store));
+    let files = path("first/member")
+        .read_dir()
+        .unwrap()
+        .map(|it| it.unwrap().path());
+    for file in files.filter(|file| file.extension().is_some_and(|it| it == "db")) {
+        let mut bytes = std::fs::read(&file).unwrap();
+        let at = bytes
+            .windows(value.len())
+            .position(|it| it == value)
+            .unwrap();
+        bytes[at + 100] ^= 1;
+        std::fs::write(file, bytes).unwrap();
+    }
+
+    let error = export(&path("first"), &path("snapshot")).unwrap_err();
+    assert!(
+        error.to_string().ends_with("\nlost: key \"decays\""),
+        "{error}"
+    );
+    import(&path("snapshot"), &path("second")).unwrap();
+    let second = open(&path("second"));
+    second.check().unwrap();
+    let view = second.view();
+    assert_eq!(
+        (view.count(all, 0).unwrap(), view.leases().unwrap()),
+        (keys, leases)
+    );
+    assert!(view.revision() > revision && stored_auth(&view).unwrap().is_enabled());
 }
 
 #[test]
