@@ -50,7 +50,8 @@ pub(crate) use traits::{first_key, put_with_copy};
 pub(crate) use types::{ALL_KEYS, PackedEntries, break_if, break_on_error, successor};
 pub use types::{
     Applied, Bounds, CheckReport, Direction, Encoding, Entry, Header, Headers, Keep, MAX_TREES,
-    Original, Peek, PeekVisitor, Stats, Sums, TreeId, VacuumExtent, ValueStats, Visitor, is_empty,
+    Original, Peek, PeekVisitor, Stats, Sums, TreeId, Unerased, VacuumExtent, ValueStats, Visitor,
+    is_empty,
 };
 pub(crate) use upkeep::CheckpointPace;
 pub use upkeep::{CheckpointReason, Upkeep};

@@ -245,7 +245,8 @@ pub struct Header {
 /// How much space a vacuum gives back to the file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VacuumExtent {
-    /// All free space, also that inside sparse pages.
+    /// All free space, also that inside sparse pages. The B+tree also erases the values that were removed
+    /// before, or says [why not](ValueStats::unerased).
     All,
     /// Free space that recent batches did not need.
     Spare {
@@ -305,6 +306,29 @@ pub struct ValueStats {
     pub dead_base_bytes: u64,
     /// Number of bases since the store was opened that were removed, because no value needed them.
     pub removed_bases: u64,
+    /// Why the last vacuum of [all free space](VacuumExtent::All) has not erased all removed values.
+    pub unerased: Option<Unerased>,
+}
+
+/// The reason why a vacuum has left bytes of removed values in the store's file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Unerased {
+    /// A reader has held an old state for too long.
+    #[error(
+        "removed values may remain in the file, because a reader holds an old state; try again when it has finished"
+    )]
+    Reader,
+    /// The disk has no room for the live data that must move first.
+    #[error(
+        "removed values may remain in the file, because the disk is full; free some space and try again"
+    )]
+    NoRoom,
+    /// They lie in damaged pages, or beside values that such pages refer to.
+    #[error(
+        "removed values may remain in the file, because the store has damaged pages; repair it and try again"
+    )]
+    Damage,
 }
 
 /// The result of an integrity check.
