@@ -19,6 +19,7 @@
 //! | 64 | 192 | per tree: root page, entries, bytes |
 //! | 256 | 8 | first page of the table of segments, 0 for none |
 //! | 264 | 8 | the bytes by which the sums exceed the stored bytes |
+//! | 504 | 1 | 1 if the trees may have pages of older versions |
 //! | 508 | 4 | crc32c of the bytes before |
 
 use super::header::PAGE_BYTES;
@@ -36,6 +37,7 @@ const OLDEST_VERSION: u32 = 2;
 pub(crate) const SECTOR_BYTES: usize = 512;
 const ROOTS: usize = 64;
 const ROOT_BYTES: usize = 24;
+const HAS_OLD_PAGES: usize = 504;
 const CRC: usize = SECTOR_BYTES - 4;
 
 const _: () = assert!(ROOTS + MAX_TREES * ROOT_BYTES + 16 <= CRC);
@@ -120,6 +122,7 @@ impl Meta {
         for (field, value) in bytes[16..].as_chunks_mut().0.iter_mut().zip(values) {
             *field = value.to_le_bytes();
         }
+        bytes[HAS_OLD_PAGES] = u8::from(state.has_old_pages && version == VERSION);
         let crc = crc32c::crc32c(&bytes[..CRC]);
         bytes[CRC..SECTOR_BYTES].copy_from_slice(&crc.to_le_bytes());
         bytes
@@ -186,6 +189,7 @@ impl Meta {
         }
         meta.segments = PageNumber::decode(next());
         meta.state.saved_bytes = (u32_at(8) >= VERSION_WITH_COUNTS).then(|| next().cast_signed());
+        meta.state.has_old_pages = meta.older_version.is_some() || bytes[HAS_OLD_PAGES] != 0;
         if meta.page() == page {
             FoundMeta::Valid(Box::new(meta))
         } else {

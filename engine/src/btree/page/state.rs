@@ -22,4 +22,6 @@ pub(crate) struct StoreState {
     /// By how many bytes the sums of the roots exceed the stored bytes. `None` only if no cell has
     /// ever had a [`Count`](super::Count).
     pub(crate) saved_bytes: Option<i64>,
+    /// Whether the trees may have pages of format versions 2 to 4.
+    pub(crate) has_old_pages: bool,
 }
