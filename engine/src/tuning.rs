@@ -224,6 +224,15 @@ pub(crate) const VACUUM_PACKING_DIVISOR: u64 = 64;
 /// amount. This is also about how many bytes a step of vacuum or garbage collection may read to
 /// verify and relocate values.
 pub(crate) const VACUUM_STEP_BYTES: u64 = scaled(4 << 20, 128 << 10);
+/// Number of segments whose unused ends one step of a vacuum reads and zeroes.
+pub(crate) const SWEEP_STEP_SEGMENTS: u64 = scaled(64, 2);
+/// Number of free pages that one step of a vacuum reads and zeroes: 1 MiB.
+pub(crate) const SWEEP_STEP_PAGES: u64 = scaled(256, 16);
+/// Maximum time for which a vacuum waits for readers whose states may hold removed values.
+pub(crate) const VACUUM_READER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of steps of that wait without a write between them. The applier needs the same time for
+/// them. This bound serves callers that step without a pause, or by a simulated clock.
+pub(crate) const VACUUM_READER_POLLS: u32 = scaled(500, 4) as u32;
 /// Interval between checks whether a vacuum is worthwhile, before any backoff.
 pub(crate) const VACUUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum exponent of the backoff between vacuum checks. The interval doubles after each vacuum that

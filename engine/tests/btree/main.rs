@@ -14,12 +14,15 @@ mod checksums;
 mod cold;
 mod crash;
 mod damage;
+mod erasure;
 mod faults;
 #[path = "../hooked/mod.rs"]
 mod hooked;
 mod inline;
 mod inspect;
 mod large_pages;
+#[path = "../marks/mod.rs"]
+mod marks;
 mod pace;
 mod readers;
 mod scrub;

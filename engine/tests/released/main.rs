@@ -13,6 +13,10 @@ use varve_engine::mvcc::{SnapshotFileReader, SnapshotFileWriter, SnapshotSource}
 use varve_engine::wal::WalConfig;
 use varve_types::{KeyRange, KeyValue};
 
+#[path = "../marks/mod.rs"]
+mod marks;
+mod old_entries;
+
 const RELEASES: [&str; 5] = ["9d6d053", "6837613", "store-3", "deltas-1", "store-4"];
 
 fn options() -> Options {

@@ -11,6 +11,7 @@ mod published_states;
 mod residency;
 mod values;
 mod view;
+mod zeroes;
 
 pub(super) use self::cache_hints::{PAGE_LINES, SLOT_LINES, prefetch_cells};
 pub(super) use self::memory_lock::MemoryLock;

@@ -75,13 +75,27 @@ impl PageFile {
 
     /// Returns whether the trailer of `segment` proves the pages of a value intact.
     fn matches_trailer(&self, position: ValuePlace, segment: Segment) -> Result<bool> {
-        let Some(place) = segment.trailer_place(position.segment()) else {
+        let Some(trailer) = self.trailer(position.segment(), segment)? else {
             return Ok(false);
         };
         let content = self.content(position.segment(), segment)?;
-        let trailer = Trailer::decode(self.values(place.offset(), place.len())?, content.len());
         let mut pages = position.pages().iter();
-        Ok(trailer.crc() == segment.crc
-            && pages.all(|page| trailer.matches(content, (page.0 % SEGMENT_PAGES) as usize)))
+        Ok(pages.all(|page| trailer.matches(content, (page.0 % SEGMENT_PAGES) as usize)))
+    }
+
+    /// Returns the trailer of a segment, if it has one. The caller makes sure that the segment does not grow.
+    fn trailer(&self, index: usize, segment: Segment) -> Result<Option<Trailer>> {
+        let Some(place) = segment.trailer_place(index) else {
+            return Ok(None);
+        };
+        let bytes = self.values(place.offset(), place.len())?;
+        let trailer = Trailer::decode(bytes, segment.length.into());
+        Ok((trailer.crc() == segment.crc).then_some(trailer))
+    }
+
+    /// Returns the length of a segment's trailer, or 0 if it has none. The caller holds the writer's lock.
+    pub(crate) fn trailer_bytes(&self, index: usize, segment: Segment) -> Result<u64> {
+        let trailer = self.trailer(index, segment)?;
+        Ok(trailer.map_or(0, |_| Trailer::bytes_for(segment.length.into()) as u64))
     }
 }

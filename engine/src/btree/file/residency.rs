@@ -1,5 +1,6 @@
 //! Finds pages that are not in memory, before a reader waits for them.
 
+use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::page_file::PageFile;
@@ -25,6 +26,14 @@ impl PageFile {
     pub(crate) fn request(&self, extent: Extent) {
         let (offset, length) = bytes_of(extent);
         self.map.load().will_need(offset, length);
+    }
+
+    /// Like [`PageFile::request`], for the pages of the bytes at `offsets`.
+    pub(crate) fn request_bytes(&self, offsets: Range<u64>) {
+        let length = offsets.end - offsets.start;
+        self.map
+            .load()
+            .will_need(offsets.start as usize, length as usize);
     }
 
     /// Returns how many bytes of `extent` are not in the page cache. The pages are or were part of

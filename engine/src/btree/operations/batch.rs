@@ -10,6 +10,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use super::snapshot::root_of;
+use super::sweep;
 use crate::activity::Activity;
 use crate::backend::{
     Applied, BackendError, Batch, Bounds, Direction, Entry, Headers, Keep, MAX_TREES, Peek,
@@ -21,9 +22,9 @@ use crate::btree::page::{
     NewCell, PAGE_BYTES, Root, StoreState, TreePage, Value, append_checksum,
 };
 use crate::btree::read::{self, TreeCursor, sums};
-use crate::btree::space::Vacuum;
+use crate::btree::space::{Sweep, Vacuum};
 use crate::btree::store::TreeStore;
-use crate::btree::value_log::{StepEnd, VacuumPass};
+use crate::btree::value_log::{Goal, StepEnd, VacuumPass};
 use crate::btree::write::{BatchPages, TreeWriter, bulk, check_length, prefetch};
 use crate::mutations::{Mutation, is_on};
 use crate::threads::MutexGuard;
@@ -43,8 +44,17 @@ pub(crate) struct WriteBatch<'b> {
     /// A reusable buffer for the leaf payload of a new value.
     payload: Vec<u8>,
     headers: Option<Arc<dyn Headers>>,
+    deferred: Option<DeferredStep>,
     /// The error that made the batch unusable.
     broken: Option<String>,
+}
+
+/// The part of a vacuum's step that must wait until its batch is published.
+#[derive(Debug)]
+enum DeferredStep {
+    /// The progress of an upgrade. If the batch were dropped, the pass would skip pages.
+    Upgrade(VacuumPass, StepEnd),
+    Sweep,
 }
 
 /// How `put_and_keep` keeps an old value, and what its buffer holds for that.
@@ -95,8 +105,8 @@ impl<'b> WriteBatch<'b> {
         let mut vacuum = store.writer();
         store.check_writable()?;
         let oldest_pinned = store.recycle();
-        vacuum.advance(&mut store.space(), store.page_file());
         let state = store.published().pin().state;
+        vacuum.advance(&mut store.space(), store.page_file(), &state);
         let mut pages = BatchPages::new(store, state.number.next(), oldest_pinned);
         pages.saved_bytes = state.saved_bytes;
         Ok(Self {
@@ -108,6 +118,7 @@ impl<'b> WriteBatch<'b> {
             kept: Vec::new(),
             payload: Vec::new(),
             headers: None,
+            deferred: None,
             broken: None,
         })
     }
@@ -225,12 +236,23 @@ impl<'b> WriteBatch<'b> {
 
     fn advance_vacuum(&mut self) {
         let page_file = self.store.page_file();
-        self.vacuum.advance(&mut self.store.space(), page_file);
+        self.vacuum
+            .advance(&mut self.store.space(), page_file, &self.state);
+    }
+
+    /// Returns whether the vacuum has work to do that waits for neither a checkpoint nor a reader.
+    fn can_vacuum(&self) -> bool {
+        let space = self.store.space();
+        let sweep = self.vacuum.sweep(&space);
+        self.vacuum.pass(&space).is_some()
+            || sweep.is_some_and(|it| !matches!(it, Sweep::Awaiting(_)))
     }
 
     /// Advances a vacuum pass by about `bytes`.
     fn step(&mut self, pass: &mut VacuumPass, bytes: u64) -> Result<StepEnd> {
         self.copy_updated()?;
+        let left = self.pages.leave_tail_if(|segment| pass.empties(segment));
+        left.map_err(|error| self.note(error))?;
         self.pages.claim(Claim::Maintenance);
         let end = pass.step(&mut self.pages, &mut self.state.roots, bytes);
         end.map_err(|error| self.note(error))
@@ -420,18 +442,39 @@ impl Batch for WriteBatch<'_> {
 
     fn vacuum_step(&mut self) -> Result<bool> {
         self.check_broken()?;
+        if self.deferred.is_some() {
+            return Ok(false);
+        }
         self.advance_vacuum();
         let Some(mut pass) = self.vacuum.pass(&self.store.space()).cloned() else {
-            return Ok(false);
+            let sweep = self.vacuum.sweep(&self.store.space());
+            self.deferred = sweep.map(|_| DeferredStep::Sweep);
+            return Ok(self.can_vacuum());
         };
         let end = self.step(&mut pass, VACUUM_STEP_BYTES)?;
+        if matches!(pass.goal, Goal::Upgrade) {
+            self.state.has_old_pages =
+                end != StepEnd::Complete || pass.has_left_entries || pass.has_met_damage;
+            self.deferred = Some(DeferredStep::Upgrade(pass, end));
+            return Ok(true);
+        }
         self.vacuum.end_step(&mut self.store.space(), pass, end);
         self.advance_vacuum();
-        Ok(self.vacuum.pass(&self.store.space()).is_some())
+        Ok(self.can_vacuum())
     }
 
     fn publish(mut self: Box<Self>, applied: Applied) -> Result<()> {
-        self.finish(applied)
+        self.finish(applied)?;
+        match self.deferred.take() {
+            Some(DeferredStep::Upgrade(pass, end)) => {
+                self.vacuum.end_step(&mut self.store.space(), pass, end);
+            }
+            Some(DeferredStep::Sweep) => {
+                sweep::step(self.store, &mut self.vacuum, self.state.number)
+            }
+            None => {}
+        }
+        Ok(())
     }
 }
 

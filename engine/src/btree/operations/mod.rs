@@ -4,6 +4,7 @@ mod batch;
 mod checkpoint;
 mod open;
 mod snapshot;
+mod sweep;
 pub(super) mod truncation;
 mod warm_up;
 

@@ -1,4 +1,4 @@
-//! Truncation of the store's file, which is the last stage of a vacuum.
+//! Truncation of the store's file, with which a vacuum gives space back.
 //!
 //! While the file is truncated, the first write to any page waits: ext4 holds the map's lock until
 //! the disk has discarded the space. So nodes and embedded databases truncate in steps ([`step`]).
@@ -11,12 +11,14 @@
 //! - A step never runs during a checkpoint or after a failed one. The file may refer to pages that
 //!   a failed checkpoint has released.
 
+use super::sweep;
 use crate::backend::Result;
 use crate::btree::page::PAGE_BYTES;
 use crate::btree::store::TreeStore;
 
 /// Resumes the vacuum after a checkpoint. The caller holds the checkpoint lock.
 pub(crate) fn after_checkpoint(store: &TreeStore) -> Result<()> {
+    sweep::sync(store)?;
     let is_stepwise = {
         let mut space = store.space();
         space.checkpointed();

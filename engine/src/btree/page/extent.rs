@@ -1,5 +1,7 @@
 //! Consecutive pages.
 
+use std::ops::Range;
+
 use super::numbers::{PageNumber, StateNumber};
 
 /// A range of consecutive pages.
@@ -17,6 +19,11 @@ impl Extent {
     /// Returns the number of the first page after this extent.
     pub(crate) fn end(self) -> PageNumber {
         self.page + self.pages
+    }
+
+    /// Returns the offsets of these pages' bytes in the file.
+    pub(crate) fn bytes(self) -> Range<u64> {
+        self.page.offset()..self.end().offset()
     }
 
     pub(crate) fn iter(self) -> impl Iterator<Item = PageNumber> {

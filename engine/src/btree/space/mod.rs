@@ -11,6 +11,7 @@
 //! the newest state and of the durable checkpoint. So a wrong page number causes an error that
 //! stops the store, instead of destroying data.
 
+mod erasure;
 mod free_map;
 mod free_pages;
 mod pending_free;
@@ -37,6 +38,7 @@ use crate::backend::{BackendError, Result, ValueStats};
 use crate::mutations::{Mutation, is_on};
 use crate::tuning::{GROWTH_DIVISOR, MAX_GROWTH_PAGES, MIN_GROWTH_PAGES};
 
+pub(super) use self::erasure::{Holders, Sweep};
 pub(super) use self::free_map::{FreeMap, is_bit_set, read_chain};
 pub(super) use self::pending_free::Horizon;
 pub(super) use self::vacuum::Vacuum;

@@ -136,6 +136,20 @@ impl PendingFree {
         self.segment_pages_held_by_checkpoint
     }
 
+    /// Returns whether readers may hold pages that only states before `state` have.
+    pub(crate) fn has_reader_before(&self, state: StateNumber) -> bool {
+        let fresh = self.fresh.iter().map(|(number, _)| number);
+        let pinned = self.pinned.range(..state).flat_map(|(_, held)| held);
+        fresh
+            .chain(pinned.map(|(number, _)| number))
+            .any(|number| *number <= state)
+    }
+
+    /// Returns whether the last checkpoint holds pages that only states before `state` have.
+    pub(crate) fn has_checkpoint_before(&self, state: StateNumber) -> bool {
+        self.checkpointed.range(..=state).next().is_some()
+    }
+
     /// Returns the pages that readers may hold.
     pub(crate) fn extents_of_readers(&self) -> impl Iterator<Item = Extent> {
         let fresh = self.fresh.iter().flat_map(|(_, freed)| freed);

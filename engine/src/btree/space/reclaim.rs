@@ -142,24 +142,18 @@ impl Space {
         Some(extent_of(groups.nth(needed)?).end())
     }
 
-    /// Starts the value-log GC that precedes a vacuum, if one is due. Returns how much free space
-    /// the vacuum is to reclaim: `extent`, or more if the free pages are too scattered.
+    /// Starts the value-log GC that precedes a vacuum of spare space, if one is due. Returns how much
+    /// free space the vacuum is to reclaim: `extent`, or more if the free pages are too scattered.
     pub(super) fn prepare_vacuum(
         &mut self,
         page_file: &PageFile,
-        extent: VacuumExtent,
+        mut extent: VacuumExtent,
     ) -> VacuumExtent {
-        let extent = match extent {
-            VacuumExtent::All => {
-                self.largest_batch_pages = 0;
-                extent
-            }
-            _ if self.is_too_scattered() => VacuumExtent::Spare { idle: true },
-            _ => extent,
-        };
-        let occasion = self.occasion(extent);
-        if self.gc.is_none() || extent == VacuumExtent::All {
-            self.start_gc(page_file, occasion);
+        if self.is_too_scattered() {
+            extent = VacuumExtent::Spare { idle: true };
+        }
+        if self.gc.is_none() {
+            self.start_gc(page_file, self.occasion(extent));
         }
         extent
     }

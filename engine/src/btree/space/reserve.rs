@@ -139,11 +139,13 @@ impl Space {
     }
 
     /// Returns the value segment that values are appended to (the tail). Returns `None` for
-    /// ordinary log entries if the file cannot grow and the full-disk reserve is partly used.
+    /// ordinary log entries if the file cannot grow and the full-disk reserve is partly used, and
+    /// if the GC is emptying the tail.
     pub(crate) fn tail_for(&self, claim: Claim) -> Option<(usize, Segment)> {
         let is_reserve = self.lacks_room && self.free.whole_groups() < self.reserved_groups();
         self.segments
             .tail()
+            .filter(|(index, _)| !self.gc.as_ref().is_some_and(|gc| gc.pass.empties(*index)))
             .filter(|_| claim != Claim::Entries || !is_reserve)
     }
 
@@ -153,19 +155,46 @@ impl Space {
         let Some(gain) = occasion.gain(&self.segments, &self.thresholds) else {
             return;
         };
-        self.gc = GarbageCollection::plan(&self.segments, gain, u64::MAX);
+        let all = 0..self.segments.table().len();
+        let candidates: Vec<_> = all
+            .filter(|it| self.segments.is_worth_collecting(*it))
+            .collect();
+        self.gc = GarbageCollection::plan(&self.segments, &candidates, gain, u64::MAX);
         if self
             .have_groups(page_file, self.reserved_groups(), Claim::Maintenance)
             .is_err()
         {
-            // The moved values may take half of the free groups. The other half is for copies of
-            // the leaves.
-            self.gc = GarbageCollection::plan(&self.segments, gain, self.free.whole_groups() / 2);
+            self.gc =
+                GarbageCollection::plan(&self.segments, &candidates, gain, self.room_to_collect());
             self.is_gc_stuck = self.gc.is_none();
         }
         if self.gc.is_some() {
             tracing::debug!("garbage collection: started for {occasion:?}");
         }
+    }
+
+    /// Starts a value-log GC of as many of the segments `candidates` as the disk has room for, in
+    /// place of the running one.
+    pub(super) fn start_gc_of(&mut self, page_file: &PageFile, candidates: &[usize]) {
+        let mut room = u64::MAX;
+        loop {
+            self.gc = GarbageCollection::plan(&self.segments, candidates, u64::MAX, room);
+            let groups = self.reserved_groups();
+            if room <= self.room_to_collect()
+                || self
+                    .have_groups(page_file, groups, Claim::Maintenance)
+                    .is_ok()
+            {
+                return;
+            }
+            room = self.room_to_collect().max(self.gc_groups().min(room) / 2);
+        }
+    }
+
+    /// Returns the groups that moved values may take if the file cannot grow: half of the free ones.
+    /// The other half is for copies of the leaves.
+    fn room_to_collect(&self) -> u64 {
+        self.free.whole_groups() / 2
     }
 
     /// Notes that a batch has appended `bytes` of values, and made `updates` updates in place.

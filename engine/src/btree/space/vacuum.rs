@@ -1,5 +1,5 @@
 //! The stages of a vacuum (file shrinking). `write/vacuum.rs` takes its steps, and
-//! `operations/truncation.rs` truncates the file.
+//! `operations/truncation.rs` truncates the file. `erasure.rs` explains the stages that erase.
 //!
 //! Invariant: the [`Vacuum`] is protected by the writer's lock, and a step holds that lock from its
 //! start to its end. So a step always reports to the vacuum and the stage that it belongs to. Other
@@ -7,9 +7,10 @@
 //! checkpoints.
 
 use super::Space;
-use crate::backend::VacuumExtent;
+use super::erasure::{Garbage, Sweep};
+use crate::backend::{Unerased, VacuumExtent};
 use crate::btree::file::PageFile;
-use crate::btree::page::PageNumber;
+use crate::btree::page::{PageNumber, StoreState};
 use crate::btree::value_log::{Goal, StepEnd, VacuumPass};
 use crate::mutations::{Mutation, is_on};
 use crate::tuning::{
@@ -28,23 +29,32 @@ pub(crate) struct Vacuum {
     passes: u32,
     /// Whether scattered pages were in the way of this vacuum.
     has_gathered: bool,
+    /// The segments that a vacuum of all free space has yet to empty.
+    garbage: Option<Garbage>,
 }
 
-/// The stages of a vacuum, in their order. Those from `Gathering` on may repeat.
+/// The stages of a vacuum, in their order. Those from `Collecting` to `Collected` may repeat, and
+/// those from `Gathering` to `Moved`.
 #[derive(Debug, Default)]
 enum Stage {
     #[default]
     Idle,
-    /// The value-log GC runs to completion first.
+    /// A pass rewrites the pages of older formats, if the vacuum is to reclaim all free space. It
+    /// waits for room as `Packing` does.
+    Upgrading {
+        pass: VacuumPass,
+        gained_at_wait: u64,
+    },
+    /// The value-log GC runs to completion.
     Collecting(VacuumExtent),
-    /// The next checkpoint frees the value segments that the GC has emptied.
+    /// The next checkpoint frees the value segments that the GC has emptied, or the upgraded pages.
     Collected(VacuumExtent),
     /// A pass over the trees packs sparse leaves, if the vacuum is to reclaim all free space. If
     /// the pass runs out of space, it waits for a checkpoint, provided that it has freed more
     /// leaves since its last wait.
     Packing {
         pass: VacuumPass,
-        saved_at_wait: u64,
+        gained_at_wait: u64,
     },
     /// The next checkpoint frees the sparse leaves.
     Packed,
@@ -56,6 +66,8 @@ enum Stage {
     Moving(VacuumPass),
     /// A pass has finished, and checkpoints free the old copies of its pages.
     Moved { cut: PageNumber },
+    /// Sweeps zero the unused bytes, if the vacuum is to reclaim all free space.
+    Sweeping(Sweep),
 }
 
 /// The flags and requests that the writer, which runs the vacuum, shares with all other threads.
@@ -63,9 +75,9 @@ enum Stage {
 pub(super) struct VacuumSignals {
     /// The vacuum that a caller has asked for, until the writer starts it.
     request: Option<VacuumExtent>,
-    /// Whether the writer has started a vacuum, and the file has not yet shrunk to the vacuum's
-    /// truncation point.
+    /// Whether the writer has started a vacuum, and it has not ended.
     is_running: bool,
+    erasure: Erasure,
     is_packing: bool,
     /// The first page that the running vacuum wants to be free, once it has chosen one.
     cut: Option<PageNumber>,
@@ -75,18 +87,32 @@ pub(super) struct VacuumSignals {
     is_truncating: bool,
 }
 
+/// How far the running vacuum has got with its sweeps.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Erasure {
+    #[default]
+    NotWanted,
+    Due,
+    Sweeping,
+    /// The next checkpoint makes the zeroes durable, and ends the vacuum.
+    Swept,
+}
+
 impl VacuumSignals {
     /// Returns the page down to which the free end of the file is to be truncated now.
     pub(super) fn truncation(&self) -> Option<PageNumber> {
         self.cut.filter(|_| self.is_truncating)
     }
 
-    /// Records that the truncation has removed all free pages at the end of the file. Finishes the
-    /// vacuum if the file has shrunk to the vacuum's truncation point (`has_reached_cut`).
+    /// Records that the truncation has removed all free pages at the end of the file. If the file has shrunk
+    /// to the vacuum's truncation point (`has_reached_cut`), only the sweeps may be left to do.
     pub(super) fn truncated(&mut self, has_reached_cut: bool) {
         self.is_truncating = false;
-        if has_reached_cut {
+        if has_reached_cut && self.erasure == Erasure::NotWanted {
             self.end();
+        } else if has_reached_cut {
+            self.cut = None;
+            self.awaited_checkpoints = 0;
         }
     }
 
@@ -112,9 +138,9 @@ impl VacuumSignals {
 
 impl Vacuum {
     /// Starts the requested vacuum, or advances to the next stage if the current one is complete.
-    pub(crate) fn advance(&mut self, space: &mut Space, page_file: &PageFile) {
+    pub(crate) fn advance(&mut self, space: &mut Space, page_file: &PageFile, state: &StoreState) {
         if let Some(extent) = space.vacuum.request.take() {
-            self.start(space, page_file, extent);
+            self.start(space, page_file, extent, state);
         }
         if space.vacuum.awaited_checkpoints > 0 {
             return;
@@ -123,9 +149,16 @@ impl Vacuum {
             Stage::Collecting(extent) if space.gc.is_none() => {
                 tracing::debug!("vacuum: awaiting the checkpoint after the collection");
                 self.stage = Stage::Collected(extent);
-                space.vacuum.awaited_checkpoints = 1;
+                let needs_room =
+                    (self.garbage.as_mut()).is_some_and(|it| it.is_left(&space.segments));
+                space.await_checkpoints(if needs_room {
+                    CHECKPOINTS_AFTER_PASS
+                } else {
+                    1
+                });
             }
-            Stage::Collected(extent) => self.pack_or_move(space, extent),
+            Stage::Collected(VacuumExtent::All) => self.collect_or_pack(space, page_file),
+            Stage::Collected(extent) => self.begin_pass(space, space.cut_for(extent)),
             Stage::Packed => self.gather_or_move(space),
             Stage::Gathered => self.begin_pass(space, space.cut_for(VacuumExtent::All)),
             Stage::Moved { cut } => self.finish_or_move_again(space, cut),
@@ -133,33 +166,61 @@ impl Vacuum {
         }
     }
 
-    /// Starts a vacuum in place of the running one. The new vacuum first finishes the GC that is
-    /// running or due.
-    fn start(&mut self, space: &mut Space, page_file: &PageFile, extent: VacuumExtent) {
+    /// Starts a vacuum in place of the running one.
+    fn start(
+        &mut self,
+        space: &mut Space,
+        page_file: &PageFile,
+        extent: VacuumExtent,
+        state: &StoreState,
+    ) {
         if space.vacuum.is_running {
             tracing::debug!("vacuum: replacing the running one");
         }
         tracing::debug!("vacuum: started for {extent:?}");
         self.finish(space);
         space.vacuum.is_running = true;
+        if extent == VacuumExtent::All {
+            return self.start_erasing(space, page_file, state);
+        }
         let extent = space.prepare_vacuum(page_file, extent);
         if space.gc.is_some() {
             tracing::debug!("vacuum: collecting garbage");
             self.stage = Stage::Collecting(extent);
         } else {
-            self.pack_or_move(space, extent);
+            self.begin_pass(space, space.cut_for(extent));
         }
     }
 
-    fn pack_or_move(&mut self, space: &mut Space, extent: VacuumExtent) {
-        if extent != VacuumExtent::All {
-            return self.begin_pass(space, space.cut_for(extent));
+    fn start_erasing(&mut self, space: &mut Space, page_file: &PageFile, state: &StoreState) {
+        space.largest_batch_pages = 0;
+        space.value_stats.unerased = None;
+        space.vacuum.erasure = Erasure::Due;
+        self.garbage = Some(Garbage::of(&space.segments));
+        if !state.has_old_pages {
+            return self.collect_or_pack(space, page_file);
         }
+        tracing::debug!("vacuum: upgrading pages");
+        space.vacuum.is_packing = true;
+        self.stage = Stage::Upgrading {
+            pass: VacuumPass::new(Goal::Upgrade),
+            gained_at_wait: 0,
+        };
+    }
+
+    fn collect_or_pack(&mut self, space: &mut Space, page_file: &PageFile) {
+        if (self.garbage.as_mut()).is_some_and(|it| it.collect(space, page_file)) {
+            tracing::debug!("vacuum: collecting garbage");
+            self.stage = Stage::Collecting(VacuumExtent::All);
+            return;
+        }
+        // A GC that writes have started would keep its reserved space.
+        space.gc = None;
         tracing::debug!("vacuum: packing leaves");
         space.vacuum.is_packing = true;
         self.stage = Stage::Packing {
             pass: VacuumPass::new(Goal::PackLeaves),
-            saved_at_wait: 0,
+            gained_at_wait: 0,
         };
     }
 
@@ -189,8 +250,8 @@ impl Vacuum {
         if space.vacuum.is_truncating {
             return;
         }
-        if !space.vacuum.is_running || self.passes == VACUUM_MAX_PASSES {
-            return self.finish(space);
+        if space.vacuum.cut.is_none() || self.passes == VACUUM_MAX_PASSES {
+            return self.sweep_or_finish(space);
         }
         if self.has_gathered && self.passes == 1 {
             // The pass has copied the leaves of the moved values, which scatters pages anew.
@@ -209,6 +270,35 @@ impl Vacuum {
         self.begin_pass(space, PageNumber(next));
     }
 
+    fn sweep_or_finish(&mut self, space: &mut Space) {
+        if space.vacuum.erasure == Erasure::NotWanted {
+            return self.finish(space);
+        }
+        tracing::debug!("vacuum: zeroing unused bytes");
+        self.stage = Stage::Sweeping(Sweep::SegmentEnds(0));
+        space.vacuum.cut = None;
+        space.vacuum.erasure = Erasure::Sweeping;
+    }
+
+    /// Returns the sweep that the next step continues, unless the vacuum waits for a checkpoint.
+    pub(crate) fn sweep(&self, space: &Space) -> Option<Sweep> {
+        match self.stage {
+            Stage::Sweeping(sweep) if space.vacuum.awaited_checkpoints == 0 => Some(sweep),
+            _ => None,
+        }
+    }
+
+    /// Records that a step has advanced the sweeps to `next`, or has completed them.
+    pub(crate) fn end_sweep_step(&mut self, space: &mut Space, next: Option<Sweep>) {
+        match next {
+            Some(sweep) => self.stage = Stage::Sweeping(sweep),
+            None => {
+                *self = Self::default();
+                space.vacuum.erasure = Erasure::Swept;
+            }
+        }
+    }
+
     fn finish(&mut self, space: &mut Space) {
         *self = Self::default();
         space.vacuum.end();
@@ -220,9 +310,10 @@ impl Vacuum {
         match &self.stage {
             _ if space.vacuum.awaited_checkpoints > 0 || space.has_moved_enough() => None,
             Stage::Collecting(_) => space.gc.as_ref().map(|gc| &gc.pass),
-            Stage::Packing { pass, .. } | Stage::Gathering(pass) | Stage::Moving(pass) => {
-                Some(pass)
-            }
+            Stage::Upgrading { pass, .. }
+            | Stage::Packing { pass, .. }
+            | Stage::Gathering(pass)
+            | Stage::Moving(pass) => Some(pass),
             _ => None,
         }
     }
@@ -231,6 +322,7 @@ impl Vacuum {
     pub(crate) fn end_step(&mut self, space: &mut Space, pass: VacuumPass, end: StepEnd) {
         match pass.goal {
             Goal::EmptySegments(_) => space.end_gc_step(pass, end),
+            Goal::Upgrade => self.end_upgrade_step(space, pass, end),
             Goal::PackLeaves => self.end_packing_step(space, pass, end),
             Goal::GatherPages(_) if end == StepEnd::BudgetSpent => {
                 self.stage = Stage::Gathering(pass)
@@ -251,35 +343,56 @@ impl Vacuum {
         }
     }
 
-    fn end_packing_step(&mut self, space: &mut Space, next: VacuumPass, end: StepEnd) {
-        let Stage::Packing {
+    /// Records the progress of a pass that needs new leaves. Returns whether the pass goes on, at once
+    /// or when checkpoints have freed the old leaves.
+    fn goes_on(&mut self, space: &mut Space, next: &VacuumPass, end: StepEnd) -> bool {
+        let (Stage::Upgrading {
             pass,
-            saved_at_wait,
-        } = &mut self.stage
-        else {
-            return;
-        };
-        let saved = next.saved_leaves;
-        *pass = next;
-        match end {
-            StepEnd::BudgetSpent => {}
-            StepEnd::NoRoom if saved > *saved_at_wait => {
-                tracing::debug!("vacuum: awaiting room to pack more leaves");
-                *saved_at_wait = saved;
-                space.vacuum.awaited_checkpoints = CHECKPOINTS_AFTER_PASS;
-            }
-            StepEnd::NoRoom | StepEnd::Complete => {
-                if matches!(end, StepEnd::NoRoom) {
-                    tracing::warn!(
-                        "vacuum: some leaves stay unpacked, because a reader holds an old state or \
-                         the disk is full; run it again later"
-                    );
-                }
-                space.vacuum.is_packing = false;
-                self.stage = Stage::Packed;
-                space.vacuum.awaited_checkpoints = u32::from(saved > 0);
-            }
+            gained_at_wait,
         }
+        | Stage::Packing {
+            pass,
+            gained_at_wait,
+        }) = &mut self.stage
+        else {
+            return true;
+        };
+        pass.clone_from(next);
+        if end == StepEnd::NoRoom && next.gained_leaves > *gained_at_wait {
+            tracing::debug!("vacuum: awaiting room to pack more leaves");
+            *gained_at_wait = next.gained_leaves;
+            space.await_checkpoints(CHECKPOINTS_AFTER_PASS);
+            return true;
+        }
+        space.vacuum.is_packing = end == StepEnd::BudgetSpent;
+        space.vacuum.is_packing
+    }
+
+    fn end_upgrade_step(&mut self, space: &mut Space, pass: VacuumPass, end: StepEnd) {
+        if self.goes_on(space, &pass, end) {
+            return;
+        }
+        if end == StepEnd::NoRoom {
+            space.note_unerased(Unerased::NoRoom);
+        } else if pass.has_met_damage {
+            space.note_unerased(Unerased::Damage);
+        }
+        self.stage = Stage::Collected(VacuumExtent::All);
+        space.await_checkpoints(1);
+    }
+
+    fn end_packing_step(&mut self, space: &mut Space, pass: VacuumPass, end: StepEnd) {
+        if self.goes_on(space, &pass, end) {
+            return;
+        }
+        if end == StepEnd::NoRoom {
+            tracing::warn!(
+                "vacuum: some leaves stay unpacked, because a reader holds an old state or \
+                 the disk is full; run it again later"
+            );
+        }
+        self.stage = Stage::Packed;
+        space.await_checkpoints(u32::from(pass.gained_leaves > 0));
     }
 }
 
@@ -293,9 +406,30 @@ impl Space {
     }
 
     /// Whether a vacuum is requested or running. A vacuum counts as running until the file is
-    /// truncated.
+    /// truncated, and its zeroes are durable.
     pub(crate) fn vacuums(&self) -> bool {
         self.vacuum.request.is_some() || self.vacuum.is_running
+    }
+
+    pub(super) fn await_checkpoints(&mut self, count: u32) {
+        self.vacuum.awaited_checkpoints = count;
+    }
+
+    /// Returns whether a new segment must be zeroed first, because a sweep may have passed it.
+    pub(crate) fn is_sweeping(&self) -> bool {
+        self.vacuum.erasure == Erasure::Sweeping
+    }
+
+    /// Returns whether the vacuum only waits for its zeroes to become durable.
+    pub(crate) fn is_swept(&self) -> bool {
+        self.vacuum.erasure == Erasure::Swept
+    }
+
+    /// Ends the vacuum whose zeroes are now durable, unless another one has replaced it.
+    pub(crate) fn end_if_swept(&mut self) {
+        if self.is_swept() {
+            self.vacuum.end();
+        }
     }
 
     /// Returns the page number at which the running vacuum wants to truncate the file.
@@ -306,7 +440,7 @@ impl Space {
     /// Whether the vacuum can continue only after a checkpoint.
     pub(super) fn vacuum_needs_checkpoint(&self) -> bool {
         if self.vacuum.awaited_checkpoints == 0 {
-            return self.vacuum.is_running && self.has_moved_enough();
+            return self.is_swept() || self.vacuum.is_running && self.has_moved_enough();
         }
         // Lets a pending truncation finish first. It may shrink the file far enough that no further
         // checkpoint is needed.

@@ -232,6 +232,7 @@ fn a_meta_page_encodes_to_its_golden_bytes() {
         older_version: Some(2),
         state: StoreState {
             saved_bytes: None,
+            has_old_pages: true,
             ..state
         },
         ..meta
@@ -265,12 +266,17 @@ fn a_count_and_the_meta_page_of_its_store_encode_to_their_golden_bytes() {
         ..Meta::default()
     };
     meta.state.saved_bytes = Some(0x0102);
+    meta.state.has_old_pages = true;
     let bytes = meta.encode();
     assert_eq!(
         (bytes[8], hex(&bytes[264..272])),
         (4, "0201000000000000".to_owned())
     );
     assert_eq!(Meta::decode(&bytes, PageNumber(0)).valid(), Some(meta));
+    meta.older_version = None;
+    let upgraded = meta.encode();
+    assert_eq!((upgraded[8], upgraded[504], bytes[504]), (5, 1, 0));
+    assert_eq!(Meta::decode(&upgraded, PageNumber(0)).valid(), Some(meta));
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub(crate) enum Occasion {
     Deletions,
     /// The store is idle.
     Pause,
-    /// The disk is full, or a caller has requested a full vacuum.
+    /// The disk is full.
     Need,
 }
 
@@ -60,13 +60,16 @@ pub(crate) struct GarbageCollection {
 }
 
 impl GarbageCollection {
-    /// Chooses victim segments with `gain` dead bytes in total, as long as their live values fit
-    /// into `room` segments.
-    pub(crate) fn plan(segments: &Segments, gain: u64, room: u64) -> Option<Self> {
+    /// Chooses victims with `gain` dead bytes in total among the segments `candidates`, as long as
+    /// their live values fit into `room` segments.
+    pub(crate) fn plan(
+        segments: &Segments,
+        candidates: &[usize],
+        gain: u64,
+        room: u64,
+    ) -> Option<Self> {
         let table = segments.table();
-        let tail = segments.tail().map(|(index, _)| index);
-        let is_candidate = |index: &usize| table[*index].dead() > 0 && Some(*index) != tail;
-        let mut emptiest: Vec<_> = (0..table.len()).filter(is_candidate).collect();
+        let mut emptiest = candidates.to_vec();
         emptiest.sort_by_key(|index| table[*index].live);
         // Long values leave up to a quarter of a segment unused.
         let segments_for = |bytes: u64| (bytes + bytes / 3).div_ceil(SEGMENT_BYTES);

@@ -10,6 +10,8 @@ use crate::btree::page::{Bitmap, PageNumber};
 pub(crate) enum Goal {
     /// Moves the live values out of the segments that are marked here.
     EmptySegments(Arc<[bool]>),
+    /// Rewrites the leaves and branches of older formats.
+    Upgrade,
     /// Puts the entries of sparse leaves into fewer leaves.
     PackLeaves,
     /// Moves the tree pages and short runs from this page on into the holes before it, so that their
@@ -28,8 +30,12 @@ pub(crate) struct VacuumPass {
     pub(crate) tree: usize,
     /// The key at which the vacuum or GC pass resumes in the current tree.
     pub(crate) key: Vec<u8>,
-    /// Number of leaves that packing has saved.
-    pub(crate) saved_leaves: u64,
+    /// Number of leaves that the pass has upgraded, or saved by packing.
+    pub(crate) gained_leaves: u64,
+    /// Whether an upgrade has left entries without a checksum.
+    pub(crate) has_left_entries: bool,
+    /// Whether the pass has skipped a damaged page.
+    pub(crate) has_met_damage: bool,
 }
 
 /// The reason why a step of a vacuum or GC pass has stopped.
@@ -48,12 +54,19 @@ impl VacuumPass {
             read_segments: Bitmap::default(),
             tree: 0,
             key: Vec::new(),
-            saved_leaves: 0,
+            gained_leaves: 0,
+            has_left_entries: false,
+            has_met_damage: false,
         }
     }
 
     pub(crate) fn is_gc(&self) -> bool {
         matches!(self.goal, Goal::EmptySegments(_))
+    }
+
+    /// Returns whether this pass moves all values out of a segment.
+    pub(crate) fn empties(&self, segment: usize) -> bool {
+        matches!(&self.goal, Goal::EmptySegments(victims) if victims.get(segment) == Some(&true))
     }
 
     pub(crate) fn cut(&self) -> Option<PageNumber> {

@@ -53,6 +53,10 @@ impl Segment {
         self.length > 0
     }
 
+    pub(crate) fn has_dead_values(self) -> bool {
+        self.live < self.length
+    }
+
     /// Returns the bytes that a garbage collection would reclaim from this segment.
     pub(crate) fn dead(self) -> u64 {
         let taken = self.length.max(MIN_FULL_BYTES) * u16::from(self.exists());
@@ -117,6 +121,15 @@ impl Segments {
     pub(crate) fn table(&self) -> &[Segment] {
         let last = self.table.iter().rposition(|segment| segment.exists());
         &self.table[..last.map_or(0, |last| last + 1)]
+    }
+
+    pub(crate) fn birth(&self, index: usize) -> StateNumber {
+        self.births[index]
+    }
+
+    /// Returns whether emptying a segment would gain space. The tail will still be filled.
+    pub(crate) fn is_worth_collecting(&self, index: usize) -> bool {
+        self.get(index).dead() > 0 && Some(index) != self.tail
     }
 
     pub(crate) fn tail(&self) -> Option<(usize, Segment)> {
@@ -227,8 +240,14 @@ impl Appender {
         Some(extent_of(index))
     }
 
-    pub(crate) fn has_tail(&self) -> bool {
-        self.tail.is_some()
+    /// Returns the index of the segment that values are appended to.
+    pub(crate) fn tail(&self) -> Option<usize> {
+        self.tail.map(|(index, _)| index)
+    }
+
+    /// Makes the next value begin a new segment. The buffer must be empty.
+    pub(crate) fn leave_tail(&mut self) {
+        self.tail = None;
     }
 
     /// Returns whether the tail segment of the value log has room for `length` bytes.

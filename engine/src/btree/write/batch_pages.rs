@@ -105,12 +105,21 @@ impl<'b> BatchPages<'b> {
     }
 
     fn take_tail(&mut self, claim: Claim) {
-        if self.token.appender.has_tail() {
+        if self.token.appender.tail().is_some() {
             return;
         }
         if let Some((index, segment)) = self.store.space().tail_for(claim) {
             self.token.appender.continue_in(index, segment);
         }
+    }
+
+    /// Stops appending to the current segment if `is_victim` holds for it.
+    pub(crate) fn leave_tail_if(&mut self, is_victim: impl Fn(usize) -> bool) -> Result<()> {
+        if self.token.appender.tail().is_some_and(is_victim) {
+            self.flush()?;
+            self.token.appender.leave_tail();
+        }
+        Ok(())
     }
 
     fn page_file(&self) -> &'b PageFile {
@@ -308,6 +317,14 @@ impl<'b> BatchPages<'b> {
         Ok(true)
     }
 
+    /// Returns whether the trees may grow by `pages` pages without using the reserve.
+    pub(super) fn may_grow_by(&self, pages: usize) -> Result<bool> {
+        match self.space()?.reserve(self.page_file(), pages as u64) {
+            Err(error) if error.is_no_space() => Ok(false),
+            reserved => reserved.map(|()| true),
+        }
+    }
+
     /// Creates an empty page and returns its number.
     pub(crate) fn create(&mut self, kind: Kind, level: u8) -> Result<PageNumber> {
         let number = self.take()?;
@@ -477,6 +494,9 @@ impl<'b> BatchPages<'b> {
         self.flush()?;
         let page_file = self.page_file();
         let extent = self.allocate(|space, claim| space.allocate_segment(page_file, claim))?;
+        if self.store.space().is_sweeping() {
+            page_file.write_zeroes(extent.bytes())?;
+        }
         self.continue_in(extent);
         Ok(())
     }

@@ -10,6 +10,7 @@ pub(super) mod prefetch;
 mod spill;
 mod split;
 mod tree_writer;
+mod upgrade;
 mod vacuum;
 
 pub(super) use self::batch_pages::BatchPages;

@@ -184,7 +184,7 @@ impl TreeWriter<'_, '_> {
     }
 
     /// Puts a cell at the current position, replacing the cell that has the same key.
-    fn replace_cell(&mut self, cell: &NewCell<'_>, length: usize) -> Result<()> {
+    pub(super) fn replace_cell(&mut self, cell: &NewCell<'_>, length: usize) -> Result<()> {
         self.make_path_writable()?;
         let (removed, payload) = self.remove_found()?;
         self.insert(cell, length, removed)?;

@@ -15,11 +15,14 @@
 
 use super::batch_pages::BatchPages;
 use super::pack;
+use super::tree_writer::TreeWriter;
+use super::upgrade::Upgraded;
 use crate::backend::{MAX_TREES, Result};
 use crate::btree::page::{
     LongValue, MAX_DEPTH, PAGE_BYTES, PageNumber, PathStep, Place, Root, SEGMENT_BYTES,
     SEGMENT_PAGES, extent_of, joined,
 };
+use crate::btree::read::TreeCursor;
 use crate::btree::value_log::{Goal, StepEnd, VacuumPass};
 use crate::tuning::VACUUM_STEP_BYTES;
 
@@ -138,6 +141,7 @@ impl Step<'_, '_> {
             // A corrupt page is recorded in the damage log, and must not prevent other pages from
             // moving.
             let Ok(page) = self.pages.page(number) else {
+                self.pass.has_met_damage = true;
                 return Ok(Visited::Whole);
             };
             if self.pass.is_gc() && steps.is_empty() && !page.has_overflow() {
@@ -145,6 +149,7 @@ impl Step<'_, '_> {
             }
             if page.is_leaf() {
                 return match self.pass.goal {
+                    Goal::Upgrade => self.upgrade_leaf(root, steps, number),
                     Goal::PackLeaves => Ok(Visited::Whole),
                     _ => self.move_leaf(root.page.insert(number), page.has_overflow()),
                 };
@@ -166,16 +171,68 @@ impl Step<'_, '_> {
             number = page.child_page(index);
         }
         match self.pass.goal {
+            Goal::Upgrade => self.upgrade_child(root, steps),
             Goal::PackLeaves => self.pack_branch(root, &mut steps),
             _ => self.move_branch(root, &mut steps),
         }
+    }
+
+    /// Upgrades the leaf that the last of the branches `steps` leads to.
+    fn upgrade_child(&mut self, root: &mut Root, steps: Vec<PathStep>) -> Result<Visited> {
+        let PathStep { page, index } = steps[steps.len() - 1];
+        if index == 0 {
+            self.read_ahead(steps[steps.len() - 1])?;
+        }
+        let branch = self.pages.page(page)?;
+        let next = (index + 1 < branch.count()).then(|| joined(branch.key_parts(index + 1)));
+        let leaf = branch.child_page(index);
+        Ok(match (self.upgrade_leaf(root, steps, leaf)?, next) {
+            (Visited::Whole, Some(next)) => Visited::Until(next),
+            (visited, _) => visited,
+        })
+    }
+
+    fn upgrade_leaf(
+        &mut self,
+        root: &mut Root,
+        mut path: Vec<PathStep>,
+        leaf: PageNumber,
+    ) -> Result<Visited> {
+        path.push(PathStep {
+            page: leaf,
+            index: 0,
+        });
+        let mut writer = TreeWriter {
+            pages: self.pages,
+            tree: self.pass.tree,
+            root,
+            cursor: &mut TreeCursor::default(),
+            headers: None,
+            payload: &mut Vec::new(),
+        };
+        let visited = match writer.upgrade(&mut path, &mut self.budget.reads)? {
+            Upgraded::Before => return Ok(Visited::Whole),
+            Upgraded::NoRoom => return Ok(Visited::NoRoom),
+            Upgraded::Damaged => {
+                self.pass.has_met_damage = true;
+                return Ok(Visited::Whole);
+            }
+            Upgraded::Until(key) => Visited::Until(key),
+            Upgraded::Now { lacks_checksums } => {
+                self.pass.has_left_entries |= lacks_checksums;
+                Visited::Whole
+            }
+        };
+        self.budget.write(PAGE);
+        self.pass.gained_leaves += 1;
+        Ok(visited)
     }
 
     fn pack_branch(&mut self, root: &mut Root, steps: &mut [PathStep]) -> Result<Visited> {
         let packed = pack::branch(self.pages, root, steps)?;
         self.budget.visit(packed.read_leaves * PAGE);
         self.budget.write(packed.written_leaves * PAGE);
-        self.pass.saved_leaves += packed.saved_leaves;
+        self.pass.gained_leaves += packed.saved_leaves;
         Ok(if packed.lacks_room {
             Visited::NoRoom
         } else if packed.is_merged {
@@ -222,8 +279,9 @@ impl Step<'_, '_> {
     /// starting at `from`.
     fn read_ahead(&self, from: PathStep) -> Result<()> {
         let branch = self.pages.page(from.page)?;
+        let reads_all = matches!(self.pass.goal, Goal::Upgrade);
         for child in (from.index..branch.count()).map(|index| branch.child(index)) {
-            let is_read = self.is_behind_cut(child.page) || child.has_overflow;
+            let is_read = reads_all || self.is_behind_cut(child.page) || child.has_overflow;
             if is_read && self.pages.is_absent(child.page) {
                 self.pages.view().will_need(child.page, 1);
             }
