@@ -304,10 +304,10 @@ impl Kv {
         self.store.gate().checkpoint().map(drop)
     }
 
-    /// Returns all free space to the file system, as [`super::Db::vacuum`].
+    /// Returns all free space to the file system and erases removed values, as [`super::Db::vacuum`].
     ///
     /// # Errors
-    /// Those [of writes](super::DbError#errors-of-writes), and a full disk.
+    /// Returns the errors of [`super::Db::vacuum`].
     pub fn vacuum(&self) -> Result<()> {
         let gate = self.store.gate();
         gate.turns.check()?;
@@ -338,8 +338,7 @@ impl Kv {
         self.store.path()
     }
 
-    /// Verifies the whole store. If it finds a damaged value, reads fail from then on for all values
-    /// that share its checksum, which covers up to 64 KiB.
+    /// Verifies the whole store.
     ///
     /// # Errors
     /// [`Backend`](super::DbError::Backend) for the first damage, or if the disk fails.

@@ -28,7 +28,7 @@ use super::options::Options;
 use super::pending::{Pending, Waiter};
 use super::recovery;
 use super::upkeep;
-use crate::backend::{ALL_KEYS, Backend, MAX_TREES, ScrubStats, Scrubber, TreeId};
+use crate::backend::{ALL_KEYS, Backend, BackendError, MAX_TREES, ScrubStats, Scrubber, TreeId};
 use crate::mvcc;
 use crate::pipeline::{Applier, Scrub};
 use crate::task::{self, Task};
@@ -229,17 +229,23 @@ impl<T: Send + 'static> OpenStore<T> {
     }
 
     /// Returns the free space of the store to the file system. Also that of the log, unless writes have
-    /// arrived meanwhile: they would wait for its removal, and need it again.
+    /// arrived meanwhile: they would wait for its removal, and need it again. Fails if removed
+    /// values may remain in the store's file.
     pub(super) fn vacuum(&self) -> Result<()> {
         let applied = || Ok::<_, DbError>(self.gate.backend().snapshot()?.applied());
         let before = applied()?;
         self.gate.vacuum(self.path())?;
-        if applied()? != before || !self.gate.releases_log() {
-            return Ok(());
+        let backend = self.gate.backend();
+        let unerased = backend.value_stats().unerased;
+        if applied()? == before && self.gate.releases_log() {
+            match self.shrink_open_log() {
+                Err(error) if error.is_no_space() => {}
+                shrunk => shrunk?,
+            }
         }
-        match self.shrink_open_log() {
-            Err(error) if error.is_no_space() => Ok(()),
-            shrunk => shrunk,
+        match unerased {
+            Some(reason) => Err(BackendError::other(backend.name(), reason.to_string()).into()),
+            None => Ok(()),
         }
     }
 

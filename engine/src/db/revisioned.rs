@@ -365,10 +365,12 @@ impl Db {
 
     /// Returns all free space to the file system, and waits until that is done. Reads and
     /// writes continue meanwhile. Space that stays free for long is returned without this call, but only this
-    /// call packs the leaves that scattered deletions have left sparse.
+    /// call packs the leaves that scattered deletions have left sparse. It also erases from the store's file
+    /// each value that was removed before the call. The history keeps a value until it is compacted.
     ///
     /// # Errors
-    /// Those [of writes](super::DbError#errors-of-writes), and a full disk.
+    /// Those [of writes](super::DbError#errors-of-writes), and a full disk. [`Backend`](super::DbError::Backend)
+    /// if such values [may remain](crate::backend::Unerased), as when a reader holds an old state for 10 seconds.
     pub fn vacuum(&self) -> Result<()> {
         let gate = self.store.gate();
         gate.await_earlier_batches();
@@ -417,8 +419,7 @@ impl Db {
         self.store.path()
     }
 
-    /// Verifies the whole store. If it finds a damaged value, reads fail from then on for all values
-    /// that share its checksum, which covers up to 64 KiB.
+    /// Verifies the whole store.
     ///
     /// # Errors
     /// [`DbError::Backend`] or [`DbError::Mvcc`] for the first damage, or if the disk fails.
