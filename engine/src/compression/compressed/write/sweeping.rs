@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{CompressedBatch, Writer};
-use crate::backend::{Read, Result, TreeId, VacuumExtent};
+use crate::backend::{Read, Result, TreeId, Unerased, VacuumExtent};
 use crate::compression::compressed::bases::{self, BaseId};
 use crate::compression::compressed::read::Shape;
 use crate::compression::compressed::sweep::{Findings, Marks, Place};
@@ -22,8 +22,8 @@ pub(super) struct Sweep {
     puts: usize,
     /// Whether to start the engine's vacuum of all free space when this sweep has finished.
     then_vacuum: bool,
-    /// Number of values that still depend on a removed version or on a shared base.
-    left_stale: u64,
+    /// Why a value still depends on a removed version or on a shared base.
+    unerased: Option<Unerased>,
 }
 
 impl Writer {
@@ -39,13 +39,7 @@ impl Writer {
         // The vacuum starts before the sweep is marked as finished, so that `vacuums` is never
         // false between the two.
         if let Some(sweep) = self.sweep.take().filter(|sweep| sweep.then_vacuum) {
-            if sweep.left_stale > 0 {
-                tracing::warn!(
-                    "vacuum: {} values keep the bytes of removed versions, because they are damaged \
-                     or the disk is full; run it again later",
-                    sweep.left_stale
-                );
-            }
+            lock(&engine.sweeps).unerased = sweep.unerased;
             engine.inner.start_vacuum(VacuumExtent::All);
         }
         lock(&engine.sweeps).is_running = false;
@@ -88,6 +82,7 @@ impl CompressedBatch<'_> {
             Err(error) if error.is_damage() => {
                 tracing::warn!("keeping the bases that no value may need: {error}");
                 place.give_up();
+                sweep.unerased = Some(Unerased::Damage);
                 self.place = Some(place);
                 return Ok(false);
             }
@@ -132,11 +127,13 @@ impl CompressedBatch<'_> {
     pub(super) fn encode_again(&mut self, tree: TreeId, key: &[u8], shape: Shape) -> Result<bool> {
         let value = match self.store.get(tree, key) {
             Ok(value) => value.unwrap_or_default().into_owned(),
-            Err(error) if error.is_damage() => return Ok(self.leave_stale(shape)),
+            Err(error) if error.is_damage() => return Ok(self.leave_stale(shape, Unerased::Damage)),
             Err(error) => return Err(error),
         };
         match self.store.inner.reserve(value.len() + SWEEP_SPARE_BYTES) {
-            Err(error) if error.is_no_space() => return Ok(self.leave_stale(shape)),
+            Err(error) if error.is_no_space() => {
+                return Ok(self.leave_stale(shape, Unerased::NoRoom));
+            }
             reserved => reserved?,
         }
         let counters = &self.engine.layer.counters;
@@ -148,10 +145,10 @@ impl CompressedBatch<'_> {
     }
 
     #[cold]
-    fn leave_stale(&mut self, shape: Shape) -> bool {
+    fn leave_stale(&mut self, shape: Shape, reason: Unerased) -> bool {
         if let Some(sweep) = &mut self.writer.sweep {
             sweep.marks.keep(shape);
-            sweep.left_stale += 1;
+            sweep.unerased = Some(reason);
         }
         false
     }
@@ -171,7 +168,7 @@ impl CompressedBatch<'_> {
             marks: Marks::new(ledger.next_id, erases),
             puts: 0,
             then_vacuum: erases,
-            left_stale: 0,
+            unerased: None,
         });
     }
 }
