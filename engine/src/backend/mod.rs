@@ -52,7 +52,7 @@ pub(crate) use traits::{first_key, put_with_copy};
 pub(crate) use types::{ALL_KEYS, PackedEntries, break_if, break_on_error, successor};
 pub use types::{
     Applied, Bounds, CheckReport, Direction, Encoding, Entry, Header, Headers, Keep, KeySpan,
-    ListVisitor, Listed, MAX_TREES, Peek, PeekVisitor, Stats, Sums, TreeId, VacuumExtent,
+    ListVisitor, Listed, MAX_TREES, Peek, PeekVisitor, Stats, Sums, TreeId, Unerased, VacuumExtent,
     ValueStats, Version, Visitor, is_empty,
 };
 pub(crate) use upkeep::CheckpointPace;

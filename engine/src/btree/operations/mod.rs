@@ -6,6 +6,7 @@ mod copies;
 mod open;
 mod recount;
 mod snapshot;
+mod sweep;
 pub(super) mod truncation;
 mod warm_up;
 

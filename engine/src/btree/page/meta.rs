@@ -21,6 +21,7 @@
 //! | 264 | 8 | the bytes by which the sums exceed the stored bytes |
 //! | 488 | 8 | first page of the second copies, 0 for none |
 //! | 496 | 1 | 1 if space has leaked, so that the next open must count it |
+//! | 504 | 1 | 1 if the trees may have pages of older versions |
 //! | 508 | 4 | crc32c of the bytes before |
 
 use super::header::PAGE_BYTES;
@@ -40,6 +41,7 @@ const ROOTS: usize = 64;
 const ROOT_BYTES: usize = 24;
 const COPIES: usize = 488;
 const HAS_LEAKS: usize = 496;
+const HAS_OLD_PAGES: usize = 504;
 const CRC: usize = SECTOR_BYTES - 4;
 
 const _: () = assert!(ROOTS + MAX_TREES * ROOT_BYTES + 16 <= COPIES);
@@ -128,6 +130,7 @@ impl Meta {
         }
         bytes[COPIES..HAS_LEAKS].copy_from_slice(&PageNumber::encode(self.copies).to_le_bytes());
         bytes[HAS_LEAKS] = state.has_leaks.into();
+        bytes[HAS_OLD_PAGES] = u8::from(state.has_old_pages && version == VERSION);
         let crc = crc32c::crc32c(&bytes[..CRC]);
         bytes[CRC..SECTOR_BYTES].copy_from_slice(&crc.to_le_bytes());
         bytes
@@ -196,6 +199,7 @@ impl Meta {
         }
         meta.segments = PageNumber::decode(next());
         meta.state.saved_bytes = (u32_at(8) >= VERSION_WITH_COUNTS).then(|| next().cast_signed());
+        meta.state.has_old_pages = meta.older_version.is_some() || bytes[HAS_OLD_PAGES] != 0;
         if meta.page() == page {
             FoundMeta::Valid(Box::new(meta))
         } else {

@@ -57,7 +57,7 @@ use crate::backend::names::BTREE;
 use crate::backend::{
     Applied, Backend, BackendError, Batch, Bounds, CheckReport, CheckpointReason, Damage,
     DamageLog, Direction, MAX_TREES, Read, Result, ScrubStep, Settings, Snapshot, Stats, Sums,
-    TreeId, VacuumExtent, ValueStats,
+    TreeId, Unerased, VacuumExtent, ValueStats,
 };
 use crate::forward::forward;
 use crate::threads::{Mutex, lock};
@@ -363,6 +363,8 @@ struct Sweeps {
     /// Whether the requested sweep is to erase, and the engine's vacuum of all free space to follow it.
     then_vacuum: bool,
     is_running: bool,
+    /// Why the last sweep that erased has left a removed version.
+    unerased: Option<Unerased>,
 }
 
 /// An engine whose users see only plain values.
@@ -473,7 +475,9 @@ impl Backend for Engine {
     fn value_stats(&self) -> ValueStats {
         let counters = &self.layer.counters;
         let ledger = self.ledger();
+        let inner = self.inner.value_stats();
         ValueStats {
+            unerased: lock(&self.sweeps).unerased.or(inner.unerased),
             stores_deltas: self.layer.codec.method == Method::Delta,
             base_bytes: ledger.base_bytes(),
             dead_base_bytes: ledger.base_bytes().min(ledger.dropped_bytes),
@@ -484,7 +488,7 @@ impl Backend for Engine {
             packed_values: counters.packed_values.load(Ordering::Relaxed),
             rebased_values: counters.rebased_values.load(Ordering::Relaxed),
             removed_bases: counters.removed_bases.load(Ordering::Relaxed),
-            ..self.inner.value_stats()
+            ..inner
         }
     }
 
@@ -506,6 +510,9 @@ impl Backend for Engine {
             }
             _ => (false, true),
         };
+        if extent == VacuumExtent::All {
+            lock(&self.sweeps).unerased = None;
+        }
         if starts_now {
             self.inner.start_vacuum(extent);
         }

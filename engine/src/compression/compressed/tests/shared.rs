@@ -43,6 +43,7 @@ fn a_vacuum_converts_shared_bases_and_adds_headers_once_the_disk_has_room() {
     disk.set_capacity(Some(disk.used_bytes()));
     bench.vacuum();
     assert!(!is_converted() && bench.bases() == 2);
+    assert_eq!(bench.store.value_stats().unerased, Some(Unerased::NoRoom));
     assert_whole(&bench);
     disk.set_capacity(None);
     bench.vacuum();
