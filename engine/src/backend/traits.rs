@@ -419,6 +419,10 @@ pub trait Batch: Read {
         Ok(())
     }
 
+    /// Notes that the batch leaves out writes to lost pages. Their entries are outdated then, so the
+    /// engine must not bring them back.
+    fn outdate_lost(&mut self) {}
+
     // ---- Optional: hints about coming reads, and the work of a vacuum. ----
 
     /// Loads the leaves of `keys` into the processor's cache. Works best with a few dozen

@@ -534,6 +534,7 @@ impl BatchStore for Map {
         let named = lost_spans(&*self.backend, NAMED)?;
         let mut changes = self.backend.begin()?;
         changes.use_reserve();
+        changes.outdate_lost();
         decode(&batch, |tree, command| {
             let lost = if tree == NAMED { &named } else { &unnamed };
             let is_lost = |key: &[u8]| lost.iter().any(|span| span.contains(key));

@@ -358,6 +358,7 @@ impl Batch for Recorded<Box<dyn Batch + '_>, BatchNotes<'_>> {
         fn keeps_without_copy(&self, length: usize) -> bool;
         fn reserve(&mut self, bytes: usize) -> Result<()>;
         fn use_reserve(&mut self);
+        fn outdate_lost(&mut self);
         fn discard_lost(&mut self, tree: TreeId, key: &[u8]) -> Result<()>;
         fn prefer_speed(&mut self);
         fn keep_headers(&mut self, headers: Arc<dyn Headers>) -> bool;

@@ -444,6 +444,10 @@ impl Batch for WriteBatch<'_> {
         self.write(tree, |writer| writer.delete_range(bounds))
     }
 
+    fn outdate_lost(&mut self) {
+        self.state.has_outdated_leaves = true;
+    }
+
     fn discard_lost(&mut self, tree: TreeId, key: &[u8]) -> Result<()> {
         let discarded = self.write(tree, |writer| writer.discard(key))?;
         self.state.has_leaks |= discarded == Discarded::WithLeaks;

@@ -91,7 +91,7 @@ pub(crate) fn open(
     if chosen.is_some() {
         page_file.sync_written_back()?;
     }
-    page_file.repairer().corrects_leaves = disk.is_frozen();
+    page_file.repairer().corrects_leaves = disk.is_frozen() && !meta.state.has_outdated_leaves;
     let (last, recounted) = load_checkpoint(&page_file, meta)?;
     let other = &found[other_page(&meta).0 as usize];
     let may_replace_other = check_other_meta(&page_file, &last, other, coverage)?;

@@ -21,6 +21,7 @@
 //! | 264 | 8 | the bytes by which the sums exceed the stored bytes |
 //! | 488 | 8 | first page of the second copies, 0 for none |
 //! | 496 | 1 | 1 if space has leaked, so that the next open must count it |
+//! | 497 | 1 | 1 if a write to a damaged leaf was left out |
 //! | 504 | 1 | 1 if the trees may have pages of older versions |
 //! | 508 | 4 | crc32c of the bytes before |
 
@@ -41,6 +42,7 @@ const ROOTS: usize = 64;
 const ROOT_BYTES: usize = 24;
 const COPIES: usize = 488;
 const HAS_LEAKS: usize = 496;
+const HAS_OUTDATED_LEAVES: usize = 497;
 const HAS_OLD_PAGES: usize = 504;
 const CRC: usize = SECTOR_BYTES - 4;
 
@@ -130,6 +132,7 @@ impl Meta {
         }
         bytes[COPIES..HAS_LEAKS].copy_from_slice(&PageNumber::encode(self.copies).to_le_bytes());
         bytes[HAS_LEAKS] = state.has_leaks.into();
+        bytes[HAS_OUTDATED_LEAVES] = state.has_outdated_leaves.into();
         bytes[HAS_OLD_PAGES] = u8::from(state.has_old_pages && version == VERSION);
         let crc = crc32c::crc32c(&bytes[..CRC]);
         bytes[CRC..SECTOR_BYTES].copy_from_slice(&crc.to_le_bytes());
@@ -183,6 +186,7 @@ impl Meta {
                     term: next(),
                     index: next(),
                 },
+                has_outdated_leaves: bytes[HAS_OUTDATED_LEAVES] != 0,
                 has_leaks: bytes[HAS_LEAKS] != 0,
                 ..StoreState::default()
             },

@@ -24,6 +24,8 @@ pub(crate) struct StoreState {
     pub(crate) saved_bytes: Option<i64>,
     /// Whether the values or pages below a discarded page are still allocated.
     pub(crate) has_leaks: bool,
+    /// Whether a write to a damaged leaf was left out.
+    pub(crate) has_outdated_leaves: bool,
     /// Whether the trees may have pages of format versions 2 to 4.
     pub(crate) has_old_pages: bool,
 }

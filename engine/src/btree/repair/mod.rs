@@ -55,7 +55,7 @@ pub(crate) struct Repairer {
     /// The tree whose pages each checkpoint copies.
     pub(crate) kept_twice: Option<TreeId>,
     /// Whether a flipped bit is corrected in any leaf. That is for a rescue, whose file stays as it is.
-    /// A store in use does not overwrite keys that it has no other source for.
+    /// It must be off once a write to a damaged leaf was left out.
     pub(crate) corrects_leaves: bool,
     /// The pages that a repair may help, once the trees were walked. Repeated reads of a damaged leaf
     /// therefore cost no further walk.

@@ -96,6 +96,10 @@ impl WriteTxn<'_> {
         detour: Detour,
         is_replayed: bool,
     ) -> Result<Reply> {
+        let ends_lease = matches!(command, Command::LeaseRevoke(_) | Command::LeaseExpire(_));
+        if is_replayed || ends_lease {
+            self.writer.batch.stored_mut().outdate_lost();
+        }
         let mut way = Way {
             backend: self.backend,
             writer: &mut self.writer,

@@ -61,9 +61,10 @@ impl Store {
     /// Those of [`Store::tidy`]. Damage is an error only if the step cannot get past it.
     pub fn tidy_and_mend(&mut self, upkeep: &mut Upkeep, now: Instant, idle: bool) -> Result<bool> {
         self.mend()?;
+        let is_surveying = self.survey.is_pending();
         match self.tidy(upkeep, now, idle) {
             // A deletion does not need its survey. It is refused if it meets the same damage.
-            Err(error) if error.is_damage() && self.survey.is_pending() => {
+            Err(error) if error.is_damage() && is_surveying => {
                 self.survey = Survey::default();
                 Ok(true)
             }

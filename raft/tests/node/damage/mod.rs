@@ -209,7 +209,14 @@ impl Trial<'_> {
         self.write(&store, &mut model, &lost);
         store.compact();
         if random.below(2) == 0 {
-            store.vacuum();
+            let is_discarded =
+                self.page_kind.starts_with("leaf") && self.page_kind != "leaf of META";
+            assert!(store.vacuum() || is_discarded || self.page_kind == "values");
+            // The maintenance goes on.
+            write(&store, &mut model, 1, 4)
+                .or_else(|_| write(&store, &mut model, 1001, 4))
+                .unwrap();
+            store.compact();
         }
         store.close();
         self.restart_and_rescue(dir.path(), &model, &lost);

@@ -209,15 +209,16 @@ impl Open {
         });
     }
 
-    pub(super) fn vacuum(&self) {
+    /// Vacuums the store. Returns false if damage has kept it from erasing all removed values.
+    pub(super) fn vacuum(&self) -> bool {
         match self {
             Self::Member(node) => {
                 let (responder, done) = answer();
                 node.handle().defragment(responder);
-                done.recv_timeout(TIMEOUT).unwrap().unwrap();
+                done.recv_timeout(TIMEOUT).unwrap().is_ok()
             }
-            Self::Db(db) => db.vacuum().unwrap(),
-            Self::Kv(kv) => kv.vacuum().unwrap(),
+            Self::Db(db) => db.vacuum().is_ok(),
+            Self::Kv(kv) => kv.vacuum().is_ok(),
         }
     }
 

@@ -415,6 +415,10 @@ impl Batch for CompressedBatch<'_> {
         self.store.inner.prefer_speed();
     }
 
+    fn outdate_lost(&mut self) {
+        self.store.inner.outdate_lost();
+    }
+
     fn discard_lost(&mut self, tree: TreeId, key: &[u8]) -> Result<()> {
         self.store.inner.discard_lost(tree, key)
     }
