@@ -1,6 +1,9 @@
 //! Damaged branches, free maps and pages of the tree that is kept twice cost no entry.
 
-use varve_engine::backend::{Applied, Backend, TreeId};
+use std::ops::Bound::Included;
+use std::ops::ControlFlow;
+
+use varve_engine::backend::{Applied, Backend, Direction, TreeId};
 use varve_engine::btree::Btree;
 use varve_engine::btree::inspect::{Inspector, Payload};
 use varve_engine::btree::page::PAGE_BYTES;
@@ -258,4 +261,19 @@ fn a_read_of_a_page_that_was_zeroed_after_its_first_read_fails_or_repairs_it() {
             .unwrap_err()
             .is_damage()
     );
+}
+
+#[test]
+fn a_scan_that_ends_beside_a_damaged_leaf_succeeds() {
+    let (disk, model) = build(&[1], 500, long_key);
+    zero(&disk, &of_level(&disk, 0)[2..3]);
+    let snapshot = open(&disk).unwrap().snapshot().unwrap();
+    for key in model.trees[1].keys() {
+        for direction in [Direction::Forward, Direction::Backward] {
+            let visit = &mut |_: &[u8], _: &[u8]| ControlFlow::Continue(());
+            let scanned =
+                snapshot.scan(TreeId(1), (Included(key), Included(key)), direction, visit);
+            assert_eq!(scanned.is_ok(), snapshot.get(TreeId(1), key).is_ok());
+        }
+    }
 }

@@ -8,7 +8,7 @@ use std::ops::{Bound, ControlFlow};
 
 use super::file::{SLOT_LINES, StateView, prefetch_cells};
 use super::page::{Extent, LeafEntry, MAX_DEPTH, PageNumber, Place, Root, TreePage, Value};
-use crate::backend::{Bounds, Direction, PeekVisitor, Result, Visitor, is_empty};
+use crate::backend::{Bounds, Direction, KeySpan, PeekVisitor, Result, Visitor, is_empty};
 use crate::tuning::RUN_LOOK_PAGES;
 
 pub(super) use self::keys::list;
@@ -133,6 +133,20 @@ impl<'v> LeafWalk<'v> {
         if last.is_some_and(|leaf| !view.is_resident(leaf)) {
             for leaf in self.siblings().take(READ_AHEAD_LEAVES) {
                 view.fetch(Extent::one(leaf));
+            }
+        }
+    }
+
+    /// Returns whether the page that the walk has chosen last lies beyond `bounds`. Its damage must
+    /// not fail the scan then.
+    #[cold]
+    fn has_left(&self, bounds: Bounds<'_>) -> bool {
+        let below = |keys: KeySpan, (page, index): &(&TreePage, usize)| keys.of_child(page, *index);
+        let KeySpan { start, end } = self.branches.iter().fold(KeySpan::default(), below);
+        match self.direction {
+            Direction::Forward => is_empty((Bound::Included(&start), bounds.1)),
+            Direction::Backward => {
+                end.is_some_and(|end| is_empty((bounds.0, Bound::Excluded(&end))))
             }
         }
     }
@@ -266,7 +280,10 @@ fn walk<'v>(
         if ends {
             return Ok(());
         }
-        leaf = walk.next()?;
+        leaf = match walk.next() {
+            Err(_) if walk.has_left(bounds) => None,
+            next => next?,
+        };
     }
     Ok(())
 }
