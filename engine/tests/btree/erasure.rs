@@ -254,7 +254,7 @@ fn a_vacuum_ends_beside_a_damaged_leaf_and_says_that_garbage_stays() {
     test.store.checkpoint().unwrap();
     let is_leaf = |page: &[u8]| page[4] == 1 && page[14] == 3;
     let file = bytes_of(&test.disk);
-    let birth = |page: &[u8]| u64::from_le_bytes(page[16..24].try_into().unwrap());
+    let birth = |page: &[u8]| u32::from_le_bytes(page[16..20].try_into().unwrap());
     let leaves = file
         .chunks(PAGE_BYTES)
         .enumerate()

@@ -3,7 +3,7 @@
 use std::ops::Bound::Included;
 use std::ops::ControlFlow;
 
-use varve_engine::backend::{Applied, Backend, Direction, TreeId};
+use varve_engine::backend::{Applied, Backend, Direction, TreeId, VacuumExtent};
 use varve_engine::btree::Btree;
 use varve_engine::btree::inspect::{Inspector, Payload};
 use varve_engine::btree::page::PAGE_BYTES;
@@ -276,4 +276,24 @@ fn a_scan_that_ends_beside_a_damaged_leaf_succeeds() {
             assert_eq!(scanned.is_ok(), snapshot.get(TreeId(1), key).is_ok());
         }
     }
+}
+
+#[test]
+fn the_values_of_a_discarded_leaf_are_reported_until_the_next_open_frees_them() {
+    let (disk, _) = build(&[1], 1, long_key);
+    zero(&disk, &of_level(&disk, 0));
+    let store = open(&disk).unwrap();
+    let mut batch = store.begin().unwrap();
+    batch.discard_lost(TreeId(1), b"").unwrap();
+    batch.publish(Applied::default()).unwrap();
+    store.start_vacuum(VacuumExtent::All);
+    while store.vacuums() {
+        let mut batch = store.begin().unwrap();
+        batch.vacuum_step().unwrap();
+        batch.publish(Applied::default()).unwrap();
+        store.checkpoint().unwrap();
+    }
+    assert!(store.value_stats().unerased.is_some() && store.check().is_err());
+    drop(store);
+    assert_whole(&disk, &Model::default());
 }

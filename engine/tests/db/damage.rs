@@ -9,7 +9,7 @@ use std::path::Path;
 use varve_engine::conformance::Random;
 use varve_engine::db::{Db, DbError, Kv, Loss, WriteBatch};
 
-use crate::options;
+use crate::{options, until};
 
 const MARKED: [u8; 200] = [b'M'; 200];
 
@@ -146,8 +146,11 @@ fn an_older_checkpoint_is_used_only_if_the_log_has_all_later_changes() {
 #[test]
 fn a_write_to_a_damaged_key_does_not_fail_other_writes() {
     let dir = tempfile::tempdir().unwrap();
-    marked_db(dir.path()).close().unwrap();
-    flip_in_marked_value(dir.path());
+    let db = marked_db(dir.path());
+    db.put(&key(1000), &[b'L'; 30]).unwrap();
+    db.close().unwrap();
+    let in_leaf = tree(dir.path()).windows(30).position(|it| it == [b'L'; 30]);
+    flip(dir.path(), in_leaf.unwrap());
     let db = Db::open(&dir, options()).unwrap();
     let damaged = unreadable(&db);
     assert!(damaged.contains(&1000) && damaged.len() < 400);
@@ -155,11 +158,11 @@ fn a_write_to_a_damaged_key_does_not_fail_other_writes() {
     let pending = [4000, 1000, 4001].map(|it| db.submit(&puts([it, it + 500], b"new")).unwrap());
     let [first, second, third] = pending.map(|it| it.wait().map(|written| written.revision));
     assert!(is_damage(&second.unwrap_err()));
-    assert_eq!((first.unwrap(), third.unwrap()), (5003, 5005));
+    assert_eq!((first.unwrap(), third.unwrap()), (5004, 5006));
     drop(db);
 
     let db = Db::open(&dir, options()).unwrap();
-    assert_eq!((db.revision(), unreadable(&db)), (5005, damaged));
+    assert_eq!((db.revision(), unreadable(&db)), (5006, damaged));
     assert_eq!(db.get(&key(4001)).unwrap().unwrap().value, b"new");
     assert_eq!(db.get(&key(1500)).unwrap().unwrap().value, [1; 200]);
 }
@@ -310,8 +313,9 @@ fn a_compaction_gets_past_damaged_history() {
         overwrite(dir.path(), at, b"#");
     }
     let db = Db::open(dir.path(), options()).unwrap();
-    db.compact(revision).and_then(|()| db.vacuum()).unwrap();
-    assert!(!db.view().compaction_pending() && db.damage().places > 0);
+    db.compact(revision).unwrap();
+    until("compacted", || !db.view().compaction_pending());
+    assert!(db.damage().places > 0);
     db.put(b"later", b"yes").unwrap();
     assert_eq!(db.get(b"later").unwrap().unwrap().value, b"yes");
 }

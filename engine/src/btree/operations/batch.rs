@@ -14,7 +14,7 @@ use super::sweep;
 use crate::activity::Activity;
 use crate::backend::{
     Applied, BackendError, Batch, Bounds, Direction, Entry, Headers, Keep, MAX_TREES, Peek,
-    PeekVisitor, Read, Result, Sums, TreeId, Visitor,
+    PeekVisitor, Read, Result, Sums, TreeId, Unerased, Visitor,
 };
 use crate::btree::file::Claim;
 use crate::btree::page::{
@@ -468,6 +468,9 @@ impl Batch for WriteBatch<'_> {
 
     fn vacuum_step(&mut self) -> Result<bool> {
         self.check_broken()?;
+        if self.state.has_leaks {
+            self.store.space().note_unerased(Unerased::Damage);
+        }
         if self.deferred.is_some() {
             return Ok(false);
         }
