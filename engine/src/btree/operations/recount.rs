@@ -31,7 +31,7 @@ impl<'v> Recount<'v> {
         let chunks = page_file.end().div_ceil(CHUNK_PAGES) as usize;
         let mut recount = Self {
             view,
-            live: vec![Arc::new([0; CHUNK_WORDS]); chunks],
+            live: (0..chunks).map(|_| Arc::new([0; CHUNK_WORDS])).collect(),
             segments: Vec::new(),
         };
         let roots = state.roots.iter();
