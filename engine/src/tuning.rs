@@ -209,11 +209,12 @@ pub(crate) const MAX_GROWTH_PAGES: u64 = 16_384;
 pub(crate) const VACUUM_MIN_SPARE_PAGES: u64 = scaled(1024, 32);
 /// Number of free pages that a vacuum leaves in the store's file for upcoming writes.
 pub(crate) const VACUUM_SLACK_PAGES: u64 = scaled(256, 8);
-/// A vacuum gathers scattered pages if their holes would keep over the used pages divided by this in the file.
+/// A vacuum of all free space gathers scattered pages, or adds a pass, if the file would otherwise keep more
+/// needless pages than the used ones divided by this.
 pub(crate) const VACUUM_GATHERING_DIVISOR: u64 = 64;
 /// Maximum number of passes in which a vacuum tries to empty the end of the file. Pages still in use after
 /// that are pinned by readers, or fit into no hole.
-pub(crate) const VACUUM_MAX_PASSES: u32 = 4;
+pub(crate) const VACUUM_MAX_PASSES: u32 = 6;
 /// Number of pages that a vacuum moves before it pauses for a checkpoint (64 MiB), if they are at least half
 /// of all dirty pages. This keeps checkpoints short, so that they do not delay a shutdown.
 pub(crate) const VACUUM_MAX_MOVED_PAGES: u64 = scaled(16_384, 64);
@@ -275,7 +276,7 @@ pub(crate) const LOG_ROOM_DIVISOR: u64 = 32;
 pub(crate) const MAX_LOG_ROOM_BYTES: u64 = 16 << 20;
 /// After a vacuum, an embedded store keeps a log segment of its own size divided by this, and prepares a
 /// second one. If the disk then fills up, deletions need that room.
-pub(crate) const VACUUMED_LOG_DIVISOR: u64 = 8;
+pub(crate) const VACUUMED_LOG_DIVISOR: u64 = 32;
 /// The least size of that segment, unless the deletion of each key needs less: room for the largest batch.
 pub(crate) const VACUUMED_LOG_BYTES: u64 = (4 << 20) + (64 << 10);
 /// Upper bound of the log bytes that a deletion takes besides its key.

@@ -587,7 +587,7 @@ impl Wal {
     pub(crate) fn shrink(&mut self, kept_bytes: u64) -> Result<bool> {
         self.check_poison()?;
         self.pool.shrink(kept_bytes);
-        let most = 2 * kept_bytes.max(MIN_SEGMENT_BYTES);
+        let most = (kept_bytes + kept_bytes / 2).max(2 * MIN_SEGMENT_BYTES);
         let is_large = self.shared.segments().iter().any(|it| it.file_bytes > most);
         if is_large {
             self.rotate(0)?;

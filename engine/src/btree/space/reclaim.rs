@@ -87,7 +87,7 @@ impl Space {
     }
 
     /// Returns the page at which a vacuum could truncate the file if any free page could take any other.
-    fn lowest_cut(&self, extent: VacuumExtent) -> u64 {
+    pub(super) fn lowest_cut(&self, extent: VacuumExtent) -> u64 {
         let spare = match extent {
             VacuumExtent::All => self.unneeded_pages(),
             VacuumExtent::Spare { idle } => self.spare_pages(idle),
@@ -120,11 +120,21 @@ impl Space {
         PageNumber(lowest)
     }
 
+    /// Returns the number of pages by which another pass must be able to shrink the file.
+    fn least_gain(&self) -> u64 {
+        let used = self.end - self.unneeded_pages();
+        VACUUM_SLACK_PAGES / 2 + used / VACUUM_GATHERING_DIVISOR
+    }
+
+    /// Returns whether the file has enough free pages for another pass to be worthwhile.
+    pub(super) fn has_much_to_cut(&self) -> bool {
+        self.lowest_cut(VacuumExtent::All) + self.least_gain() < self.end
+    }
+
     /// Returns the page before which the holes between tree pages could take all later ones. Returns
     /// `None` unless those holes keep value segments from moving, and so the file from shrinking.
     pub(super) fn cut_for_gathering(&self) -> Option<PageNumber> {
-        let used = self.end - self.unneeded_pages();
-        let least_gain = VACUUM_SLACK_PAGES / 2 + used / VACUUM_GATHERING_DIVISOR;
+        let least_gain = self.least_gain();
         if self.cut_for(VacuumExtent::All).0 < self.lowest_cut(VacuumExtent::All) + least_gain {
             return None;
         }

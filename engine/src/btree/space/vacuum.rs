@@ -29,6 +29,8 @@ pub(crate) struct Vacuum {
     passes: u32,
     /// Whether scattered pages were in the way of this vacuum.
     has_gathered: bool,
+    /// The last truncation point that this vacuum has reached, if it has gone on from there.
+    reached: Option<PageNumber>,
     /// The segments that a vacuum of all free space has yet to empty.
     garbage: Option<Garbage>,
 }
@@ -250,8 +252,14 @@ impl Vacuum {
         if space.vacuum.is_truncating {
             return;
         }
-        if space.vacuum.cut.is_none() || self.passes == VACUUM_MAX_PASSES {
+        let has_reached_cut = space.vacuum.cut.is_none();
+        if self.passes == VACUUM_MAX_PASSES || has_reached_cut && !self.gains_by_moving_again(space)
+        {
             return self.sweep_or_finish(space);
+        }
+        if has_reached_cut {
+            self.reached = Some(cut);
+            return self.gather_or_move(space);
         }
         if self.has_gathered && self.passes == 1 {
             // The pass has copied the leaves of the moved values, which scatters pages anew.
@@ -260,14 +268,22 @@ impl Vacuum {
         }
         // If the store has grown beyond the vacuum's truncation point, the new vacuum pass leaves
         // room for as much growth again.
-        let growth = space.cut_for(VacuumExtent::All).0.saturating_sub(cut.0);
-        let mut next = space.end.min(cut.0 + 2 * growth);
+        let growth = space.lowest_cut(VacuumExtent::All).saturating_sub(cut.0);
+        let possible = space.cut_for(VacuumExtent::All).0;
+        let mut next = space.end.min(possible.max(cut.0 + 2 * growth));
         if self.passes > 1 {
             // Aims to truncate less, because the free pages before the old truncation point may be
             // too scattered for overflow runs and segments.
             next = next.max(cut.0.midpoint(space.end));
         }
         self.begin_pass(space, PageNumber(next));
+    }
+
+    /// Returns whether a vacuum of all free space, which has reached its truncation point, should choose a
+    /// lower one. The old copies of the leaves that its passes changed have become free only now.
+    fn gains_by_moving_again(&self, space: &Space) -> bool {
+        let has_gained = self.reached.is_none_or(|before| space.end < before.0);
+        space.vacuum.erasure == Erasure::Due && has_gained && space.has_much_to_cut()
     }
 
     fn sweep_or_finish(&mut self, space: &mut Space) {
