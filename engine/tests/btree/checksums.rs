@@ -156,7 +156,7 @@ fn a_changed_beginning_fails_each_kind_of_read() {
 
 /// Keys, positions, lengths and flags may change too.
 #[test]
-fn no_flipped_bit_in_the_cells_of_a_verified_leaf_gives_a_wrong_entry() {
+fn no_flipped_bit_in_the_slots_or_cells_of_a_verified_leaf_gives_a_wrong_entry() {
     let disk = new_disk(false);
     let store = open(&disk).unwrap();
     let length = |number: u32| LENGTHS[number as usize % 4];
@@ -167,7 +167,9 @@ fn no_flipped_bit_in_the_cells_of_a_verified_leaf_gives_a_wrong_entry() {
     let leaf = file.chunks(PAGE_BYTES).position(|it| it[4] == 1).unwrap() * PAGE_BYTES;
     let heap = usize::from(u16::from_le_bytes([file[leaf + 8], file[leaf + 9]]));
     let snapshot = store.snapshot().unwrap();
-    for bit in (leaf + heap) * 8..(leaf + PAGE_BYTES) * 8 {
+    let slots = leaf + 32..leaf + 32 + 8 * 8;
+    let bytes = slots.chain(leaf + heap..leaf + PAGE_BYTES);
+    for bit in bytes.flat_map(|byte| 8 * byte..8 * byte + 8) {
         let toggle = || {
             disk.corrupt(path(), bit as u64 / 8, 1 << (bit % 8))
                 .unwrap()

@@ -55,9 +55,11 @@ impl TreePage {
         u32::from_le_bytes([slot[0], slot[1], slot[2], slot[3]])
     }
 
+    /// Returns the offset of a cell. It lies in the page even if the slot has changed since the page
+    /// was validated, so that the cell's checksum can report the damage.
     pub(crate) fn cell_offset(&self, index: usize) -> usize {
         let slot = &self.slots()[index];
-        usize::from(u16::from_le_bytes([slot[4], slot[5]]))
+        usize::from(u16::from_le_bytes([slot[4], slot[5]])).clamp(HEADER_BYTES, PAGE_BYTES - 2)
     }
 
     pub(crate) fn suffix_len(&self, index: usize) -> usize {
@@ -71,7 +73,7 @@ impl TreePage {
 
     pub(crate) fn suffix(&self, index: usize) -> &[u8] {
         let start = self.cell_offset(index) + 2;
-        self.span(start..start + self.suffix_len(index))
+        self.span(start..PAGE_BYTES.min(start + self.suffix_len(index)))
     }
 
     pub(crate) fn key_parts(&self, index: usize) -> KeyParts<'_> {
