@@ -210,7 +210,7 @@ fn a_long_scan_reads_ahead_and_a_short_one_does_not() {
 
 #[test]
 #[ignore = "needs temporary files on a disk"]
-fn a_cold_get_reads_only_its_pages_and_a_segment_trailer() {
+fn a_cold_get_reads_only_its_pages() {
     let pages_read = |expected_writes| {
         let cold = Cold::new();
         let store = open(&cold.path);
@@ -224,7 +224,7 @@ fn a_cold_get_reads_only_its_pages_and_a_segment_trailer() {
     if let Some(sparse) = pages_read(0)
         && rustix::param::page_size() == PAGE_BYTES
     {
-        // The get reads a branch, a leaf, the value's page and the segment's checksum trailer.
+        // The get reads a branch, a leaf and the value's pages.
         assert!(sparse <= 4, "{sparse} pages");
         assert!(pages_read(KEYS.into()) >= Some(16));
     }

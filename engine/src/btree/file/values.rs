@@ -14,7 +14,7 @@ use crate::btree::page::{
 
 impl<'v> StateView<'v> {
     /// Returns the entry that a slot of a leaf has in this state.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn entry(&self, leaf: &'v TreePage, slot: usize) -> LeafEntry<'v> {
         let mut entry = leaf.entry(slot);
         if let Some(seen) = entry.checked_place() {
@@ -106,9 +106,9 @@ impl<'v> StateView<'v> {
         Ok(())
     }
 
-    #[inline]
+    #[inline(always)]
     fn separated(&self, key: &[u8], at: CheckedPlace, leaf: &TreePage) -> Result<&'v [u8]> {
-        let bytes = self.unverified(Place::Segment(at.place))?;
+        let bytes = self.in_segment(at.place)?;
         if cell_checksum(key, bytes) == at.checksum {
             Ok(bytes)
         } else if leaf.contradicts_its_checksum() {
@@ -135,7 +135,7 @@ impl<'v> StateView<'v> {
     #[inline]
     pub(crate) fn unverified(&self, place: Place) -> Result<&'v [u8]> {
         let run = match place {
-            Place::Segment(position) => return Ok(&self.stored_at(position)?[..place.len()]),
+            Place::Segment(position) => return self.in_segment(position),
             Place::Run(run) => run,
         };
         let pages = place.pages();
@@ -151,8 +151,13 @@ impl<'v> StateView<'v> {
         self.page_file.values(offset, place.len())
     }
 
+    #[inline(always)]
+    fn in_segment(&self, position: ValuePlace) -> Result<&'v [u8]> {
+        Ok(&self.stored_at(position)?[..position.value_len()])
+    }
+
     /// Returns all bytes that a position covers.
-    #[inline]
+    #[inline(always)]
     pub(super) fn stored_at(&self, position: ValuePlace) -> Result<&'v [u8]> {
         if let ViewSource::Batch(token) = self.reader
             && let Some(bytes) = token.appender.buffered(position)

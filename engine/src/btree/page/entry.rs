@@ -23,19 +23,26 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::header::TreePage;
 use super::leaf::{LongValue, Value};
 use super::position::ValuePlace;
+use super::short_crc;
 
 pub(crate) const CHECKSUM_BYTES: usize = 4;
+/// Maximum length of bytes whose checksum is their crc32c. For longer ones XXH3 is faster.
+const MAX_CRC_BYTES: usize = 256;
 
 /// Returns the checksum of a value or a payload.
 #[inline]
 pub(crate) fn checksum_of(bytes: &[u8]) -> u32 {
-    xxh3_64(bytes) as u32
+    if bytes.len() <= MAX_CRC_BYTES {
+        short_crc::crc32c(bytes)
+    } else {
+        xxh3_64(bytes) as u32
+    }
 }
 
 /// Returns the checksum of a key. It differs from that of an equal value, which would cancel it.
 #[inline]
 fn key_checksum(key: &[u8]) -> u32 {
-    (xxh3_64(key) >> u32::BITS) as u32
+    checksum_of(key).rotate_left(16)
 }
 
 /// Returns the checksum of the cell of `key` that covers `bytes`.
@@ -69,6 +76,9 @@ pub(crate) struct LeafEntry<'p> {
     pub(crate) leaf: &'p TreePage,
     pub(crate) slot: usize,
     pub(crate) value: Value<'p>,
+    /// The payload without its checksum. It is empty for a position, which may change.
+    pub(super) content: &'p [u8],
+    pub(super) overflow: bool,
     /// The checksum of the cell, unless an older format wrote it.
     pub(crate) checksum: Option<u32>,
 }
@@ -90,10 +100,7 @@ impl<'p> LeafEntry<'p> {
         match (self.checksum, self.value) {
             (None, _) => self.leaf.is_current(),
             (Some(_), Value::Separated(_)) => false,
-            (Some(checksum), _) => {
-                let overflow = self.leaf.payload_is_overflow(self.slot);
-                checksum != payload_checksum(key, self.leaf.content(self.slot), overflow)
-            }
+            (Some(checksum), _) => checksum != payload_checksum(key, self.content, self.overflow),
         }
     }
 

@@ -29,6 +29,7 @@ use super::fault::PageDamage;
 use super::header::{Kind, MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, TreePage, run_pages};
 use super::numbers::{PageNumber, StateNumber};
 use super::position::{MAX_SEGMENT_VALUE_BYTES, ValuePlace};
+use super::slotted::Shape;
 use crate::backend::Sums;
 
 /// Maximum length in bytes of a value that an ordinary put stores inline in its leaf.
@@ -330,54 +331,77 @@ impl TreePage {
     /// validated, it is an empty value that contradicts its checksum.
     #[inline(always)]
     pub(crate) fn entry(&self, slot: usize) -> LeafEntry<'_> {
-        let (value, checksum) = self
-            .decode_cell(slot)
-            .unwrap_or((Value::Inline(&[]), Some(0)));
-        LeafEntry {
+        self.decode_entry(slot).unwrap_or(LeafEntry {
             leaf: self,
             slot,
-            value,
-            checksum,
-        }
-    }
-
-    #[inline(always)]
-    fn decode_cell(&self, index: usize) -> Option<(Value<'_>, Option<u32>)> {
-        let content = self.content_range(index)?;
-        let has_checksum = self.has_checksum(index);
-        let checksum = has_checksum.then(|| u32::from_le_bytes(self.load(content.end)));
-        let value = self.decode_value(index, content)?;
-        Some((value, checksum))
-    }
-
-    #[inline(always)]
-    fn decode_value(&self, index: usize, content: Range<usize>) -> Option<Value<'_>> {
-        Some(if !self.payload_is_overflow(index) {
-            Value::Inline(self.span(content))
-        } else if content.len() == POSITION_BYTES {
-            Value::Separated(ValuePlace(u64::from_le_bytes(self.load(content.start))))
-        } else {
-            match Count::split(self.span(content)) {
-                (Some(count), value) if count.is_inline => Value::Inline(value),
-                (_, rest) => Value::Long(LongValue::decode(rest, self.has_checksum(index))?),
-            }
+            value: Value::Inline(&[]),
+            content: &[],
+            overflow: false,
+            checksum: Some(1),
         })
     }
 
+    #[inline(always)]
+    fn decode_entry(&self, slot: usize) -> Option<LeafEntry<'_>> {
+        let shape = self.shape(slot)?;
+        let checksum = || u32::from_le_bytes(self.load_from_cell(shape.content.end));
+        let checksum = shape.has_checksum.then(checksum);
+        let (value, content) = self.decode_value(&shape)?;
+        Some(LeafEntry {
+            leaf: self,
+            slot,
+            value,
+            content,
+            overflow: shape.overflow,
+            checksum,
+        })
+    }
+
+    /// Returns a value, and its payload unless that is a position.
+    #[inline(always)]
+    fn decode_value(&self, shape: &Shape) -> Option<(Value<'_>, &[u8])> {
+        if shape.overflow && shape.content.len() == POSITION_BYTES {
+            let position = u64::from_le_bytes(self.load_from_cell(shape.content.start));
+            return Some((Value::Separated(ValuePlace(position)), &[]));
+        }
+        let content = self.span(shape.content.clone());
+        if !shape.overflow {
+            return Some((Value::Inline(content), content));
+        }
+        let value = match Count::split(content) {
+            (Some(count), value) if count.is_inline => Value::Inline(value),
+            (_, rest) => Value::Long(LongValue::decode(rest, shape.has_checksum)?),
+        };
+        Some((value, content))
+    }
+
+    /// Reads bytes that an update may replace in place. It cannot once the page has its checksum, and
+    /// then one load is enough.
+    #[inline(always)]
+    fn load_from_cell<const N: usize>(&self, at: usize) -> [u8; N] {
+        if self.stored_checksum() == 0 {
+            return self.load(at);
+        }
+        let mut bytes = [0; N];
+        bytes.copy_from_slice(self.span(at..at + N));
+        bytes
+    }
+
     /// Returns the value of [`TreePage::entry`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn value(&self, index: usize) -> Value<'_> {
-        let content = self.content_range(index);
-        let value = content.and_then(|content| self.decode_value(index, content));
-        value.unwrap_or(Value::Inline(&[]))
+        let value = self.shape(index).and_then(|it| self.decode_value(&it));
+        value.map_or(Value::Inline(&[]), |(value, _)| value)
     }
 
     /// Returns the length with which a value counts in the sums, if its cell names one.
     #[inline]
     pub(crate) fn counted_length(&self, index: usize) -> Option<usize> {
-        let content = self.content_range(index)?;
+        let Shape {
+            content, overflow, ..
+        } = self.shape(index)?;
         // The payload of a position may change while it is read.
-        if !self.payload_is_overflow(index) || content.len() == POSITION_BYTES {
+        if !overflow || content.len() == POSITION_BYTES {
             return None;
         }
         let (count, _) = Count::split(self.span(content));

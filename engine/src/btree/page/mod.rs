@@ -14,6 +14,7 @@ mod meta;
 mod numbers;
 mod position;
 mod search;
+mod short_crc;
 mod slotted;
 mod state;
 mod validate;

@@ -31,6 +31,14 @@ pub(crate) struct NewCell<'c> {
     pub(crate) has_checksum: bool,
 }
 
+/// The place of a cell's payload in its page, and the cell's flags.
+pub(super) struct Shape {
+    /// The payload without its checksum.
+    pub(super) content: Range<usize>,
+    pub(super) overflow: bool,
+    pub(super) has_checksum: bool,
+}
+
 impl NewCell<'_> {
     fn flags(&self) -> u16 {
         (u16::from(self.overflow) * OVERFLOW_BIT) | (u16::from(self.has_checksum) * CHECKSUM_BIT)
@@ -110,19 +118,25 @@ impl TreePage {
         start..start + length
     }
 
-    /// Returns the range of a payload without its checksum, or `None` if damage has moved it
-    /// outside the page.
-    #[inline]
-    pub(super) fn content_range(&self, index: usize) -> Option<Range<usize>> {
-        let Range { start, end } = self.payload_range(index);
-        let checksum = usize::from(self.has_checksum(index)) * CHECKSUM_BYTES;
-        (start + checksum <= end && end <= PAGE_BYTES).then(|| start..end - checksum)
+    /// Returns the shape of a cell's payload, or `None` if damage has moved it outside the page.
+    #[inline(always)]
+    pub(super) fn shape(&self, index: usize) -> Option<Shape> {
+        let offset = self.cell_offset(index);
+        let start = offset + 2 + self.suffix_len(index);
+        let length = self.u16_at(offset);
+        let end = start + usize::from(length & LENGTH_BITS);
+        let has_checksum = length & CHECKSUM_BIT != 0;
+        let checksum = usize::from(has_checksum) * CHECKSUM_BYTES;
+        (start + checksum <= end && end <= PAGE_BYTES).then(|| Shape {
+            content: start..end - checksum,
+            overflow: length & OVERFLOW_BIT != 0,
+            has_checksum,
+        })
     }
 
     /// Returns a payload without its checksum.
-    #[inline]
     pub(crate) fn content(&self, index: usize) -> &[u8] {
-        self.content_range(index).map_or(&[], |it| self.span(it))
+        self.shape(index).map_or(&[], |it| self.span(it.content))
     }
 
     /// Returns a copy of cell `index` with the whole key `key`.

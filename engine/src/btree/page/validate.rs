@@ -118,7 +118,7 @@ fn validate_slotted(page: &TreePage) -> Result<(), LayoutFault> {
             if page.payload(index).len() != CHILD_BYTES || (index == 0 && key_len != 0) {
                 return Err(LayoutFault::Child { index });
             }
-        } else if page.content_range(index).is_none() || page.is_current() && !has_checksum {
+        } else if page.shape(index).is_none() || page.is_current() && !has_checksum {
             return Err(LayoutFault::NoChecksum { index });
         } else if page.payload_is_overflow(index)
             && !is_reference(page.content(index), has_checksum)

@@ -235,7 +235,7 @@ fn walk<'v>(
             Direction::Backward => range.end - 1 - step,
         };
         let place = |step| read_place(page.value(slot(step)), is_whole);
-        let mut prefetched = 1;
+        let mut prefetched = 0;
         let mut fetched = 0;
         for step in 0..range.len() {
             // Many scans want only their first entry.

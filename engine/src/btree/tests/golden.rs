@@ -127,15 +127,22 @@ fn a_leaf_with_checksums_encodes_to_its_golden_bytes() {
         "15c063",           // 21 bytes, and both flags; "c"
         "0302010000000580", // the position
         "0200686476",       // "hd" before the position, whose bytes start with "v"
-        "f0f09d9b",         // the checksum of "value"
-        "40d0f8b0",         // the checksum of the cell
+        "6303e0e1",         // the checksum of "value"
+        "be77c1d8",         // the checksum of the cell
         "0cc062",           // 12 bytes, and both flags; "b"
         "0302010000000580",
-        "bc37ddc6",
+        "568f8bcd",
         "09406176616c7565", // 9 bytes, and the flag of the checksum; "a", "value"
-        "040a9998",
+        "069c7f3e",
     ];
     assert_eq!(hex(&bytes[PAGE_BYTES - 51..]), cells.concat());
+    assert_eq!(
+        [256, 257].map(|it| checksum_of(&vec![7; it])),
+        [
+            crc32c::crc32c(&[7; 256]),
+            xxhash_rust::xxh3::xxh3_64(&[7; 257]) as u32
+        ]
+    );
     let moved = position.with_suffix();
     assert_eq!(hex(&moved.0.to_le_bytes()), "0302010000800580");
     assert_eq!((moved.offset(), moved.value_len()), (0x0001_0203, 1));
