@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use varve_engine::backend::Backend;
+use varve_engine::backend::{Backend, Unerased};
 use varve_engine::pipeline::Machine;
 use varve_types::ApiError;
 
@@ -309,8 +309,8 @@ impl Machine for AppliedMember {
             }
         }
         if !self.backend().vacuums() {
-            for responder in self.vacuum.drain(..) {
-                responder.respond(Ok(()));
+            for responder in std::mem::take(&mut self.vacuum) {
+                responder.respond(vacuum_result(self.backend()));
             }
             if let Some(since) = self.vacuum_since.take() {
                 let took = (now - since).as_millis();
@@ -353,6 +353,16 @@ impl Machine for AppliedMember {
 
     fn is_no_space(error: &RaftError) -> bool {
         error.is_no_space()
+    }
+}
+
+/// Returns the reply to a vacuum that has ended: an error if removed values may remain in the store's file.
+fn vacuum_result(backend: &dyn Backend) -> Result<(), ApiError> {
+    match backend.value_stats().unerased {
+        None => Ok(()),
+        Some(Unerased::NoRoom) => Err(ApiError::NoSpace),
+        Some(Unerased::Damage) => Err(ApiError::Corrupt),
+        Some(_) => Err(ApiError::Timeout),
     }
 }
 

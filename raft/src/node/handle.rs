@@ -139,7 +139,8 @@ impl NodeHandle {
     }
 
     /// Returns the free space of this member's store to the file system, while reads and writes
-    /// continue. Answers when this is done. Space that open views need is not returned.
+    /// continue. Answers when this is done. Fails if removed values may remain in the file, with
+    /// `Timeout` if an open view has kept them there.
     pub fn defragment(&self, responder: Responder<()>) {
         let job = ApplyJob::Vacuum(responder);
         self.shared.input(TurnInput::ForApplier(job));
