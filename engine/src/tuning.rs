@@ -223,7 +223,7 @@ pub(crate) const VACUUM_MAX_MOVED_PAGES: u64 = scaled(16_384, 64);
 pub(crate) const VACUUM_PACKING_DIVISOR: u64 = 64;
 /// Bytes of pages and values that one vacuum step scans. The step relocates about a quarter of this
 /// amount. This is also about how many bytes a step of vacuum or garbage collection may read to
-/// verify and relocate values.
+/// relocate values.
 pub(crate) const VACUUM_STEP_BYTES: u64 = scaled(4 << 20, 128 << 10);
 /// Number of segments whose unused ends one step of a vacuum reads and zeroes.
 pub(crate) const SWEEP_STEP_SEGMENTS: u64 = scaled(64, 2);

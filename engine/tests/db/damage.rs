@@ -243,7 +243,13 @@ fn a_store_used_after_damage_returns_correct_data_or_an_error() {
             } else {
                 drop(db);
             }
-            flip(dir.path(), random.below(tree(dir.path()).len() / 2));
+            // A damaged value refuses no write, so every second flip goes to a leaf.
+            let file = tree(dir.path());
+            let pages = file.chunks(4096).enumerate().take(file.len() / 8192);
+            let pages = Vec::from_iter(pages.filter(|(_, page)| round % 2 == 0 || page[4] == 1));
+            if let Some((page, _)) = pages.get(random.below(pages.len().max(1))) {
+                flip(dir.path(), page * 4096 + random.below(4096));
+            }
             let Ok(db) = Db::open_read_only(&dir, options()) else {
                 break;
             };

@@ -17,7 +17,9 @@ use varve_types::{KeyRange, KeyValue};
 mod marks;
 mod old_entries;
 
-const RELEASES: [&str; 5] = ["9d6d053", "6837613", "store-3", "deltas-1", "store-4"];
+const RELEASES: [&str; 6] = [
+    "9d6d053", "6837613", "store-3", "deltas-1", "store-4", "store-5",
+];
 
 fn options() -> Options {
     Options {

@@ -27,7 +27,7 @@ const RECORD_HEADER_BYTES: usize = 32;
 const RECORD_CHECKSUM: std::ops::Range<usize> = 28..RECORD_HEADER_BYTES;
 
 /// The bytes of a valid B+tree store file, copies of which the fuzzer corrupts. Its value log has a full
-/// segment with a trailer, a partly filled segment, and overwritten values.
+/// segment, a partly filled segment, and overwritten values.
 static FILE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let disk = SimDisk::new();
     let store = open(&disk).expect("a new store");

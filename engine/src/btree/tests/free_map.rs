@@ -113,3 +113,24 @@ fn a_free_map_of_several_chunks_and_directory_pages_reads_back_as_written() {
     assert!(load(map.directory[0], CHUNK_PAGES).is_err());
     assert!(load(map.chunks[0].0, reader.end()).is_err());
 }
+
+#[test]
+fn a_page_in_use_is_not_zeroed_even_if_it_is_listed_as_free() {
+    let page_file = page_file(&SimDisk::new(), 0);
+    let mut space = Space::new(0, PageNumber(0), Vec::new(), &[], |_| true);
+    space
+        .allocate(&page_file, META_PAGES, Claim::Entries)
+        .expect("room");
+    let used = space
+        .allocate_for_batch(&page_file, 1, Claim::Entries)
+        .expect("room");
+    space.publish(StateNumber(1), Leftovers::default(), &Appender::default());
+    page_file
+        .file()
+        .write_at(b"data", used.page.offset())
+        .expect("written");
+    space.release(used);
+    let error = space.zero_free(&page_file, used).expect_err("refused");
+    assert!(error.to_string().contains("refusing to erase"), "{error}");
+    assert!(!page_file.is_zero(used.bytes()).expect("readable"));
+}
