@@ -16,19 +16,21 @@
 //! - Readers take no locks and never wait for the writer. They only delay the reuse of the
 //!   pages that they can see.
 //! - A page is reused when no pinned state and no durable checkpoint can reach it.
+//! - Each read verifies the checksums of the entries that it returns.
+//! - A vacuum of all free space leaves no byte of a removed value in the file, or says why.
 //!
 //! The layers, from the top down. Each imports only those below it, and a test keeps it so.
 //!
 //! | layer | job |
 //! |---|---|
 //! | `verify` | finds damage: check, scrub and inspection |
-//! | `operations` | opens a store, and makes its batches, snapshots, checkpoints and warm-up |
-//! | `write` | changes a tree: put, split, merge, bulk load, deletion of a range, packing, and the steps of a vacuum |
+//! | `operations` | opens a store, and makes its batches, snapshots, checkpoints, sweeps and warm-up |
+//! | `write` | changes a tree: put, split, merge, bulk load, deletion of a range, packing, upgrade, and the steps of a vacuum |
 //! | `store` | holds what all handles of an open store share |
 //! | `scrub_position` | records how far the scrub has got |
 //! | `space` | allocates and frees pages, and decides when to get space back |
 //! | `read` | finds keys, scans ranges and counts them |
-//! | `file` | maps the file, and pins the states that readers see |
+//! | `file` | maps the file, verifies values, and pins the states that readers see |
 //! | `value_log` | appends values, and plans their garbage collection |
 //! | `thresholds` | reads the settings |
 //! | [`page`] | defines the bytes |

@@ -117,10 +117,8 @@ fn a_free_map_of_several_chunks_and_directory_pages_reads_back_as_written() {
 #[test]
 fn a_page_in_use_is_not_zeroed_even_if_it_is_listed_as_free() {
     let page_file = page_file(&SimDisk::new(), 0);
-    let mut space = Space::new(0, PageNumber(0), Vec::new(), &[], |_| true);
-    space
-        .allocate(&page_file, META_PAGES, Claim::Entries)
-        .expect("room");
+    page_file.grow(64, Claim::Entries).expect("room");
+    let mut space = Space::new(64, PageNumber(META_PAGES), Vec::new(), &[], |_| false);
     let used = space
         .allocate_for_batch(&page_file, 1, Claim::Entries)
         .expect("room");
