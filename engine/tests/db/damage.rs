@@ -245,8 +245,11 @@ fn a_store_used_after_damage_returns_correct_data_or_an_error() {
             }
             // A damaged value refuses no write, so every second flip goes to a leaf.
             let file = tree(dir.path());
-            let pages = file.chunks(4096).enumerate().take(file.len() / 8192);
-            let pages = Vec::from_iter(pages.filter(|(_, page)| round % 2 == 0 || page[4] == 1));
+            let is_leaf =
+                |at: usize, page: &[u8]| page[4] == 1 && page[24..32] == (at as u64).to_le_bytes();
+            let pages = file.chunks(4096).enumerate();
+            let pages =
+                Vec::from_iter(pages.filter(|(at, page)| round % 2 == 0 || is_leaf(*at, page)));
             if let Some((page, _)) = pages.get(random.below(pages.len().max(1))) {
                 flip(dir.path(), page * 4096 + random.below(4096));
             }
