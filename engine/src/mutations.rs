@@ -69,8 +69,8 @@ pub enum Mutation {
     /// A store opens at the checkpoint before a damaged meta page, without checking that no changes
     /// are lost.
     OlderMetaTrusted,
-    /// Pages and values are relocated without being verified again.
-    MovedUnverified,
+    /// A value outside its leaf is returned without being verified.
+    ReadUnverified,
     /// A deletion on a full disk may use no more of the reserved space than a put.
     NoRoomToDelete,
     /// A member appends or forwards a proposal that is valid only in another term.

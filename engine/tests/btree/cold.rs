@@ -290,7 +290,8 @@ fn many_cache_misses_trigger_a_warm_up_if_the_store_fits_in_memory() {
         }
         let snapshot = store.snapshot().unwrap();
         // The residency check itself reads no pages.
-        let misses = (0..10_000).filter(|_| snapshot.may_wait(Some((TREE, &key(1)))));
+        // This key's value is far from the start of the file, which the open has read.
+        let misses = (0..10_000).filter(|_| snapshot.may_wait(Some((TREE, &key(KEYS / 2)))));
         assert!(misses.take(looks).count() > 0);
         if is_warmed {
             assert!(cold.wait_for(value_pages), "{:?}", cold.resident());

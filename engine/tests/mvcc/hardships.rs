@@ -286,8 +286,7 @@ impl Run {
         self.lose_power()
     }
 
-    /// Flips bits in values that the open store has verified. Only a check or the scrub finds that, so
-    /// the next comparison comes after a power loss.
+    /// Flips bits in values that the open store has verified. Their next read must fail.
     fn flip_in_values(&mut self) -> HardshipResult<bool> {
         self.checkpoint()?;
         if !self.lose_power()? {
@@ -392,7 +391,7 @@ mod deliberate_bugs {
         for (bug, symptom) in [
             (Mutation::GrowsInsidePage, "is damaged"),
             (Mutation::OlderMetaTrusted, "wrong value"),
-            (Mutation::MovedUnverified, "wrong value"),
+            (Mutation::ReadUnverified, "wrong value"),
             (Mutation::NoRoomToDelete, "no room"),
         ] {
             switch_on(Some(bug));

@@ -69,9 +69,9 @@ pub(crate) struct PageFile {
     /// One bit per page outside the value log, set if the page has been verified or was written since the
     /// store was opened.
     verified: PageBits,
-    /// One bit per page, set if an overflow run that starts there was read or written since the store
-    /// was opened, and so is probably in memory.
-    read_runs: PageBits,
+    /// One bit per page, set if the overflow run or segment that starts there was read as a whole since
+    /// the store was opened, and so is probably in memory.
+    was_read: PageBits,
     /// Whether most values are about to be read, so that reading whole segments ahead is cheaper.
     pub(super) is_dense: AtomicBool,
     /// The number of the state at which the store was opened. A page that predates the open but has
@@ -160,7 +160,7 @@ impl PageFile {
             length: Mutex::default(),
             outgrown: Mutex::default(),
             verified: PageBits::new(capacity),
-            read_runs: PageBits::new(capacity),
+            was_read: PageBits::new(capacity),
             is_dense: AtomicBool::new(false),
             opened,
             shared_disk: None,
@@ -432,15 +432,17 @@ impl PageFile {
             part.clear();
         }
         self.set_verified(number);
-        self.read_runs.insert(Extent::one(number));
+        self.was_read.insert(Extent::one(number));
         Ok(())
     }
 
-    /// Returns whether this is the first read of the overflow run at page `number`.
-    pub(super) fn is_run_unread(&self, number: PageNumber) -> bool {
-        let is_unread = !self.read_runs.contains(Extent::one(number));
-        self.read_runs.insert(Extent::one(number));
-        is_unread
+    /// Returns whether this is the first read of the overflow run or segment at page `number`.
+    pub(super) fn is_first_read(&self, number: PageNumber) -> bool {
+        let is_first = number.0 < self.end() && !self.was_read.contains(Extent::one(number));
+        if is_first {
+            self.was_read.insert(Extent::one(number));
+        }
+        is_first
     }
 
     /// Writes zeroes to the free page `number` if it is not in memory. Otherwise the first write

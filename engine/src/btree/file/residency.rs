@@ -22,6 +22,11 @@ impl PageFile {
         self.is_dense.store(is_dense, Relaxed);
     }
 
+    #[inline]
+    pub(super) fn is_dense(&self) -> bool {
+        self.is_dense.load(Relaxed)
+    }
+
     /// Asks the kernel to read pages that are or were part of the file. Does not wait for them.
     pub(crate) fn request(&self, extent: Extent) {
         let (offset, length) = bytes_of(extent);
@@ -101,7 +106,7 @@ impl StateView<'_> {
     /// Asks the kernel to read the values at `places` that are not in memory. Returns whether there
     /// were any.
     pub(crate) fn fetch_all(&self, places: impl Iterator<Item = Place>) -> bool {
-        if self.page_file.is_dense.load(Relaxed) {
+        if self.page_file.is_dense() {
             return self.fetch_segments(places);
         }
         self.fetch_joined(places.map(Place::pages))
@@ -115,6 +120,15 @@ impl StateView<'_> {
             Place::Segment(position) => extent_of(position.segment()),
             Place::Run(_) => place.pages(),
         }))
+    }
+
+    /// Asks the kernel to read a whole segment, unless this was done before.
+    #[cold]
+    pub(super) fn fetch_segment_once(&self, segment: usize) {
+        let Extent { page, pages } = extent_of(segment);
+        if self.page_file.is_first_read(page) {
+            self.will_need(page, pages);
+        }
     }
 
     fn fetch_joined(&self, reads: impl Iterator<Item = Extent>) -> bool {

@@ -11,6 +11,7 @@ use crate::btree::page::{
     CheckedPlace, HEADER_BYTES, LeafEntry, LongValue, PageDamage, Place, TreePage, Value,
     ValuePlace, cell_checksum, checksum_of, extent_of,
 };
+use crate::mutations::{Mutation, is_on};
 
 impl<'v> StateView<'v> {
     /// Returns the entry that a slot of a leaf has in this state.
@@ -109,7 +110,7 @@ impl<'v> StateView<'v> {
     #[inline(always)]
     fn separated(&self, key: &[u8], at: CheckedPlace, leaf: &TreePage) -> Result<&'v [u8]> {
         let bytes = self.in_segment(at.place)?;
-        if cell_checksum(key, bytes) == at.checksum {
+        if cell_checksum(key, bytes) == at.checksum || is_on(Mutation::ReadUnverified) {
             Ok(bytes)
         } else if leaf.contradicts_its_checksum() {
             Err(self.damaged(leaf.number(), PageDamage::Changed))
@@ -125,7 +126,7 @@ impl<'v> StateView<'v> {
             return self.old_bytes(long.place);
         };
         let bytes = self.unverified(long.place)?;
-        if checksum_of(bytes) != checksum {
+        if checksum_of(bytes) != checksum && !is_on(Mutation::ReadUnverified) {
             return Err(self.damaged_value(long.place));
         }
         Ok(bytes)
@@ -142,7 +143,7 @@ impl<'v> StateView<'v> {
         if run.page.0 >= self.page_file.end() || !self.page_file.contains(pages) {
             return Err(self.damaged(run.page, PageDamage::RunBeyondFile));
         }
-        if self.page_file.is_run_unread(run.page) || self.misses().is_run_worth_a_look(pages.pages)
+        if self.page_file.is_first_read(run.page) || self.misses().is_run_worth_a_look(pages.pages)
         {
             // Reads the whole run ahead. Otherwise each uncached page would need its own disk read.
             self.fetch(pages);
@@ -163,6 +164,9 @@ impl<'v> StateView<'v> {
             && let Some(bytes) = token.appender.buffered(position)
         {
             return Ok(bytes);
+        }
+        if self.page_file.is_dense() {
+            self.fetch_segment_once(position.segment());
         }
         self.page_file.values(position.offset(), position.len())
     }

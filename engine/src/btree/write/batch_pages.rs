@@ -24,7 +24,6 @@ use crate::btree::read::Path;
 use crate::btree::space::{Leftovers, Space};
 use crate::btree::store::{NAME, TreeStore};
 use crate::btree::value_log::Updates;
-use crate::mutations::{Mutation, is_on};
 use crate::threads::MutexGuard;
 
 /// Number of free pages that a write batch takes from the allocator at first: enough for one path.
@@ -144,7 +143,7 @@ impl<'b> BatchPages<'b> {
     pub(crate) fn verified(&self, number: PageNumber) -> Result<&TreePage> {
         let page = self.page(number)?;
         let is_new = (self.durable.next()..=self.birth()).contains(&page.birth());
-        if is_new || self.last_verified.get() == Some(number) || is_on(Mutation::MovedUnverified) {
+        if is_new || self.last_verified.get() == Some(number) {
             return Ok(page);
         }
         if page.checksum() != page.stored_checksum() {
@@ -577,7 +576,7 @@ impl<'b> BatchPages<'b> {
         let Ok(bytes) = view.unverified(old.place) else {
             return Ok(None);
         };
-        let is_intact = view.outside(old).is_ok() || is_on(Mutation::MovedUnverified);
+        let is_intact = view.outside(old).is_ok();
         let new = if let Place::Run(run) = old.place {
             let limit = cut.unwrap_or(PageNumber(page_file.end()));
             let Some(extent) = self.space()?.allocate_below(run.pages(), limit)? else {

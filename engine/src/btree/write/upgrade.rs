@@ -12,6 +12,8 @@ use crate::btree::page::{
     append_checksum, cell_checksum, checksum_of, joined,
 };
 
+type Key = Vec<u8>;
+
 /// The result of upgrading one leaf and the branches above it.
 #[derive(Debug)]
 pub(super) enum Upgraded {
@@ -22,7 +24,7 @@ pub(super) enum Upgraded {
         lacks_checksums: bool,
     },
     /// The budget is spent before the entry with this key.
-    Until(Vec<u8>),
+    Until(Key),
     Damaged,
     NoRoom,
 }
@@ -92,7 +94,7 @@ impl TreeWriter<'_, '_> {
         &self,
         leaf: PageNumber,
         budget: &mut u64,
-    ) -> Result<(Vec<Vec<u8>>, Option<Vec<u8>>)> {
+    ) -> Result<(Vec<Key>, Option<Key>)> {
         let page = self.pages.page(leaf)?;
         let mut old = (0..page.count()).filter(|slot| !page.has_checksum(*slot));
         let mut slots = Vec::new();
