@@ -210,7 +210,7 @@ fn a_long_scan_reads_ahead_and_a_short_one_does_not() {
 
 #[test]
 #[ignore = "needs temporary files on a disk"]
-fn a_cold_get_reads_only_its_pages_and_a_segment_trailer() {
+fn a_cold_get_reads_only_its_pages() {
     let pages_read = |expected_writes| {
         let cold = Cold::new();
         let store = open(&cold.path);
@@ -224,7 +224,7 @@ fn a_cold_get_reads_only_its_pages_and_a_segment_trailer() {
     if let Some(sparse) = pages_read(0)
         && rustix::param::page_size() == PAGE_BYTES
     {
-        // The get reads a branch, a leaf, the value's page and the segment's checksum trailer.
+        // The get reads a branch, a leaf and the value's pages.
         assert!(sparse <= 4, "{sparse} pages");
         assert!(pages_read(KEYS.into()) >= Some(16));
     }
@@ -290,7 +290,8 @@ fn many_cache_misses_trigger_a_warm_up_if_the_store_fits_in_memory() {
         }
         let snapshot = store.snapshot().unwrap();
         // The residency check itself reads no pages.
-        let misses = (0..10_000).filter(|_| snapshot.may_wait(Some((TREE, &key(1)))));
+        // This key's value is far from the start of the file, which the open has read.
+        let misses = (0..10_000).filter(|_| snapshot.may_wait(Some((TREE, &key(KEYS / 2)))));
         assert!(misses.take(looks).count() > 0);
         if is_warmed {
             assert!(cold.wait_for(value_pages), "{:?}", cold.resident());

@@ -11,10 +11,11 @@ use crate::btree::page::{
     CheckedPlace, HEADER_BYTES, LeafEntry, LongValue, PageDamage, Place, TreePage, Value,
     ValuePlace, cell_checksum, checksum_of, extent_of,
 };
+use crate::mutations::{Mutation, is_on};
 
 impl<'v> StateView<'v> {
     /// Returns the entry that a slot of a leaf has in this state.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn entry(&self, leaf: &'v TreePage, slot: usize) -> LeafEntry<'v> {
         let mut entry = leaf.entry(slot);
         if let Some(seen) = entry.checked_place() {
@@ -106,10 +107,10 @@ impl<'v> StateView<'v> {
         Ok(())
     }
 
-    #[inline]
+    #[inline(always)]
     fn separated(&self, key: &[u8], at: CheckedPlace, leaf: &TreePage) -> Result<&'v [u8]> {
-        let bytes = self.unverified(Place::Segment(at.place))?;
-        if cell_checksum(key, bytes) == at.checksum {
+        let bytes = self.in_segment(at.place)?;
+        if cell_checksum(key, bytes) == at.checksum || is_on(Mutation::ReadUnverified) {
             Ok(bytes)
         } else if leaf.contradicts_its_checksum() {
             Err(self.damaged(leaf.number(), PageDamage::Changed))
@@ -133,7 +134,7 @@ impl<'v> StateView<'v> {
             return self.old_bytes(long.place);
         };
         let bytes = self.unverified(long.place)?;
-        if checksum_of(bytes) != checksum {
+        if checksum_of(bytes) != checksum && !is_on(Mutation::ReadUnverified) {
             return Err(self.damaged_value(long.place));
         }
         Ok(bytes)
@@ -143,14 +144,14 @@ impl<'v> StateView<'v> {
     #[inline]
     pub(crate) fn unverified(&self, place: Place) -> Result<&'v [u8]> {
         let run = match place {
-            Place::Segment(position) => return Ok(&self.stored_at(position)?[..place.len()]),
+            Place::Segment(position) => return self.in_segment(position),
             Place::Run(run) => run,
         };
         let pages = place.pages();
         if run.page.0 >= self.page_file.end() || !self.page_file.contains(pages) {
             return Err(self.damaged(run.page, PageDamage::RunBeyondFile));
         }
-        if self.page_file.is_run_unread(run.page) || self.misses().is_run_worth_a_look(pages.pages)
+        if self.page_file.is_first_read(run.page) || self.misses().is_run_worth_a_look(pages.pages)
         {
             // Reads the whole run ahead. Otherwise each uncached page would need its own disk read.
             self.fetch(pages);
@@ -159,13 +160,21 @@ impl<'v> StateView<'v> {
         self.page_file.values(offset, place.len())
     }
 
+    #[inline(always)]
+    fn in_segment(&self, position: ValuePlace) -> Result<&'v [u8]> {
+        Ok(&self.stored_at(position)?[..position.value_len()])
+    }
+
     /// Returns all bytes that a position covers.
-    #[inline]
+    #[inline(always)]
     pub(super) fn stored_at(&self, position: ValuePlace) -> Result<&'v [u8]> {
         if let ViewSource::Batch(token) = self.reader
             && let Some(bytes) = token.appender.buffered(position)
         {
             return Ok(bytes);
+        }
+        if self.page_file.is_dense() {
+            self.fetch_segment_once(position.segment());
         }
         self.page_file.values(position.offset(), position.len())
     }
