@@ -278,6 +278,9 @@ impl Machine for AppliedMember {
             }
         }
         let oldest = self.oldest_to_resume(now);
+        // A vacuum must erase all compacted history, so its readers get only a short time.
+        let has_waited = (self.kept_since).is_some_and(|it| now - it >= COMPACTION_READER_TIMEOUT);
+        let oldest = Some(oldest).filter(|_| self.next_vacuum.is_empty() || !has_waited);
         let more = match self.state_machine.tidy(now, is_idle, oldest) {
             Err(error) if error.is_no_space() => {
                 self.refuse_vacuums(ApiError::NoSpace);
@@ -300,10 +303,7 @@ impl Machine for AppliedMember {
         }
         let is_kept = self.shared.view().compaction_pending();
         self.kept_since = is_kept.then(|| self.kept_since.unwrap_or(now));
-        if self
-            .kept_since
-            .is_none_or(|since| now - since >= COMPACTION_READER_TIMEOUT)
-        {
+        if !is_kept || has_waited {
             for responder in self.compactions.drain(..) {
                 responder.respond(Ok(()));
             }
@@ -318,7 +318,7 @@ impl Machine for AppliedMember {
                 total.record(u64::try_from(took).unwrap_or(u64::MAX));
             }
         }
-        if self.vacuum.is_empty() && !self.next_vacuum.is_empty() {
+        if self.vacuum.is_empty() && !self.next_vacuum.is_empty() && !is_kept {
             self.vacuum = std::mem::take(&mut self.next_vacuum);
             self.state_machine.start_vacuum();
             self.vacuum_since = Some(now);

@@ -502,17 +502,18 @@ impl StateMachine {
     }
 
     /// Runs one step of compaction or vacuum, as [`Store::tidy`]. Keeps the history from revision
-    /// `oldest` on, and the history that open readers need.
+    /// `oldest` on, and the history that open readers need. Without `oldest`, keeps neither.
     pub(crate) fn tidy(
         &mut self,
         now: Instant,
         is_idle: bool,
-        oldest: i64,
+        oldest: Option<i64>,
     ) -> Result<bool, RaftError> {
         let view = self.store.view();
         let is_compacted = view.compaction_pending();
         if is_compacted {
-            let mut needed = oldest.min(self.watchers.oldest_needed(view.compacted(), now));
+            let by_readers = self.watchers.oldest_needed(view.compacted(), now);
+            let mut needed = oldest.map_or(view.compacted(), |it| it.min(by_readers));
             if needed < view.compacted() {
                 let bytes = self.membership.quota_bytes().max(MIN_READER_HISTORY_BYTES);
                 needed = match view.oldest_within(needed, bytes) {

@@ -39,6 +39,9 @@ impl Writer {
         // The vacuum starts before the sweep is marked as finished, so that `vacuums` is never
         // false between the two.
         if let Some(sweep) = self.sweep.take().filter(|sweep| sweep.then_vacuum) {
+            if let Some(reason) = sweep.unerased {
+                tracing::warn!("vacuum: {reason}");
+            }
             lock(&engine.sweeps).unerased = sweep.unerased;
             engine.inner.start_vacuum(VacuumExtent::All);
         }
