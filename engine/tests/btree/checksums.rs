@@ -289,3 +289,15 @@ fn values_that_follow_a_damaged_one_in_its_segment_are_readable_after_a_restart(
     let snapshot = open(&disk).unwrap().snapshot().unwrap();
     assert_eq!(unreadable(&*snapshot, 0..2 * COUNT, 200), [VICTIM]);
 }
+
+#[test]
+fn a_key_that_changes_after_its_first_read_is_not_reported_as_absent() {
+    let (disk, store) = build(LENGTHS[1]);
+    let marked = b"0007/marked key";
+    publish(&store, |batch| batch.put(TREE, marked, b"value").unwrap());
+    store.checkpoint().unwrap();
+    let read = store.snapshot().unwrap();
+    assert!(read.get(TREE, marked).unwrap().is_some());
+    flip(&disk, b"marked key");
+    assert!(fails(read.get(TREE, marked)));
+}

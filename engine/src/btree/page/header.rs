@@ -341,7 +341,6 @@ impl TreePage {
     }
 
     /// Returns whether a checkpoint has given the page a checksum, and the page no longer matches it.
-    #[cold]
     pub(crate) fn contradicts_its_checksum(&self) -> bool {
         let stored = self.stored_checksum();
         stored != 0 && stored != self.checksum()

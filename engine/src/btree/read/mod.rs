@@ -15,6 +15,9 @@ pub(super) use self::keys::list;
 pub(super) use self::path::{Path, TreeCursor};
 
 /// Finds the entry of `key`.
+///
+/// An entry has its own checksum, but an absent key has none. So a miss verifies the leaf again, and also
+/// the branches unless the leaf has keys on both sides.
 pub(crate) fn find<'v>(
     view: StateView<'v>,
     root: &Root,
@@ -23,18 +26,34 @@ pub(crate) fn find<'v>(
     let Some(root) = root.page else {
         return Ok(None);
     };
-    let mut page = view.page(root)?;
+    let mut leaf = leaf_for(view, root, key, StateView::page)?;
+    let mut found = leaf.find(key);
+    if let Err(slot) = found
+        && (slot == 0 || slot == leaf.count() || leaf.contradicts_its_checksum())
+    {
+        leaf = leaf_for(view, root, key, StateView::intact_page)?;
+        found = leaf.find(key);
+    }
+    Ok(found.ok().map(|slot| view.entry(leaf, slot)))
+}
+
+/// Descends to the leaf that would hold `key`, and gets each page from `read`.
+#[inline]
+fn leaf_for<'v>(
+    view: StateView<'v>,
+    root: PageNumber,
+    key: &[u8],
+    read: impl Fn(&StateView<'v>, PageNumber) -> Result<&'v TreePage>,
+) -> Result<&'v TreePage> {
+    let mut page = read(&view, root)?;
     for _ in 0..MAX_DEPTH {
         if page.is_leaf() {
             view.verify_old_leaf(page)?;
-            let Ok(index) = page.find(key) else {
-                return Ok(None);
-            };
-            return Ok(Some(view.entry(page, index)));
+            return Ok(page);
         }
         let child = page.child_page(page.child_for(key));
         view.prefetch(child, SLOT_LINES);
-        page = view.page(child)?;
+        page = read(&view, child)?;
     }
     Err(view.too_deep(page.number()))
 }
