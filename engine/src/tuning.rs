@@ -396,6 +396,9 @@ pub(crate) const SWEEP_STEP_ENTRIES: usize = 512;
 /// A sweep that encodes a value again counts one more entry for each this many bytes.
 pub(crate) const SWEEP_ENTRY_BYTES: usize = 1024;
 
+/// Maximum number of sweeps in one vacuum. On a nearly full disk, each frees the room for the next.
+pub(crate) const MAX_ERASING_SWEEPS: u32 = 32;
+
 /// The free space that a sweep leaves for clients' writes when it encodes a value again.
 pub(crate) const SWEEP_SPARE_BYTES: usize = 256 << 10;
 

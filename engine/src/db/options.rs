@@ -15,7 +15,8 @@ pub struct Options {
     /// The storage engine, one of [`backend::names`], and perhaps its [`backend::Settings`]. `memory` keeps
     /// its data only in the log, which therefore grows without end, and is replayed completely at each open.
     ///
-    /// `btree:deltas=true` stores each value as its difference from a similar one.
+    /// `btree:deltas=true` compresses each value, and stores an update as its difference from an
+    /// earlier version.
     /// Deleting a range then scans it.
     pub engine: String,
     /// The options of the storage engine. Compression concerns only new values, and may differ at

@@ -281,3 +281,31 @@ fn a_vacuum_of_a_clean_store_changes_only_its_free_map() {
     let changed = pages.filter(|(before, after)| before != after).count();
     assert!(changed < 16, "{changed} pages");
 }
+
+#[test]
+fn a_vacuum_erases_the_names_of_deleted_keys_from_the_branches() {
+    let disk = new_disk(false);
+    let store = open(&disk).unwrap();
+    let mut test = Test {
+        disk,
+        store,
+        model: Model::new(),
+        random: Random::new(1),
+        keys: 0,
+        next_mark: 6000,
+    };
+    // A separator between the keys of one name holds that name whole.
+    let keys_of = |mark| (b'a'..b'e').map(move |last| [marked(mark, 60), vec![last]].concat());
+    let removed = BTreeSet::from_iter((1..=test.next_mark).step_by(10));
+    let mut batch = test.store.begin().unwrap();
+    for key in (1..=test.next_mark).flat_map(keys_of) {
+        batch.put(TREE, &key, &[0; 50]).unwrap();
+    }
+    for key in removed.iter().copied().flat_map(keys_of) {
+        assert!(batch.delete(TREE, &key).unwrap());
+    }
+    batch.publish(Applied::default()).unwrap();
+    test.vacuum();
+    assert_eq!(test.left_of(&removed), []);
+    assert_eq!(test.store.check().unwrap().entries, 4 * 5400);
+}

@@ -160,6 +160,8 @@ impl Guarded {
 
     /// Returns the free space of the store to the file system.
     pub(crate) async fn defragment(&self) -> Answer<Empty> {
+        // A member that lags would miss the compaction that its caller has just made through another.
+        self.confirm_rights_if_led().await;
         ask(|responder| self.node.defragment(responder)).await?;
         Ok((self.own_header(), Empty))
     }

@@ -148,7 +148,7 @@ fn damage_history_of(store: &Path, key: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn corruption_found_by_a_compaction_stops_no_node() {
+async fn a_compaction_gets_past_damaged_history_on_a_sole_member() {
     let mut cluster = Cluster::start(1, &["--scrub-interval=0"]);
     let client = cluster.client();
     let keys: Vec<_> = (0..2000).map(|it| format!("key/{it:04}")).collect();
@@ -166,8 +166,8 @@ async fn corruption_found_by_a_compaction_stops_no_node() {
         revision: 4001,
         physical: true,
     };
-    assert!(client.compact(&compaction).await.is_err());
-    cluster.members[0].wait_for_log("compaction and vacuum are off");
+    client.compact(&compaction).await.unwrap();
+    cluster.members[0].wait_for_log("replaced a damaged page");
     assert_eq!(get(&client, "key/0000").await.as_deref(), Some("new"));
 }
 

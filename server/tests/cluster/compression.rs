@@ -124,17 +124,18 @@ async fn neither_a_link_nor_a_store_carries_fewer_bytes_for_a_value_that_another
     let mut seed = 7;
     let secret = (0..250).map(|_| format!("{:016x}", random::next(&mut seed)));
     let secret = String::from_iter(secret);
+    let sent_before = sent_bytes(leader);
     let mut stored = Vec::new();
     for number in 10..30 {
-        let sent_before = sent_bytes(leader);
         let stored_before = leader.metric("varve_store_stored_bytes");
         let key = format!("guess{number}");
         let put = PutRequest::new(key.as_bytes(), secret.as_bytes());
         client.put(&put).await.unwrap();
         cluster.assert_same_state().await;
-        assert!(sent_bytes(leader) - sent_before >= 2.0 * secret.len() as f64);
         stored.push(leader.metric("varve_store_stored_bytes") - stored_before);
     }
+    // Each follower gets each value whole. The counter may lag by the last one.
+    assert!(sent_bytes(leader) - sent_before >= 2.0 * 19.0 * secret.len() as f64);
     let least = secret.len() as f64 / 2.0;
     assert!(stored.iter().all(|it| *it > least), "{stored:?}");
 }

@@ -8,6 +8,7 @@ mod merge;
 mod new_value;
 mod pack;
 pub(super) mod prefetch;
+mod separators;
 mod spill;
 mod split;
 mod tree_writer;

@@ -8,7 +8,7 @@
 //! stops if a reader still pins the old leaves after that checkpoint.
 
 use super::batch_pages::BatchPages;
-use super::{merge, spill};
+use super::{merge, separators, spill};
 use crate::backend::Result;
 use crate::btree::page::{BODY_BYTES, Cells, PageNumber, PathStep, Root, TreePage, joined};
 
@@ -28,8 +28,8 @@ pub(super) struct Packed {
     pub(super) lacks_room: bool,
 }
 
-/// Packs the leaves of the lowest branch on the path `steps`, if that saves enough leaves. Then
-/// merges each branch on the path into its left neighbour, if both fit one page.
+/// Packs the leaves of the lowest branch on the path `steps`, if that saves enough leaves, and renews
+/// its separators. Then merges each branch on the path into its left neighbour, if both fit one page.
 pub(super) fn branch(
     pages: &mut BatchPages<'_>,
     root: &mut Root,
@@ -41,6 +41,7 @@ pub(super) fn branch(
         return Ok(packed);
     }
     pack_leaves(pages, root, steps, &mut packed)?;
+    packed.lacks_room |= !separators::renew(pages, root, steps)?;
     if !packed.lacks_room {
         merge_branches(pages, root, steps, &mut packed)?;
     }

@@ -61,7 +61,7 @@ use crate::backend::{
 };
 use crate::forward::forward;
 use crate::threads::{Mutex, lock};
-use crate::tuning::{BASE_CACHE_BYTES, SCRUB_BASE_CACHE_BYTES};
+use crate::tuning::{BASE_CACHE_BYTES, MAX_ERASING_SWEEPS, SCRUB_BASE_CACHE_BYTES};
 use bases::BaseCache;
 use ledger::Ledger;
 use read::Compressed;
@@ -365,6 +365,24 @@ struct Sweeps {
     is_running: bool,
     /// Why the last sweep that erased has left a removed version.
     unerased: Option<Unerased>,
+    /// The number of such sweeps since a vacuum was last requested.
+    rounds: u32,
+    /// Whether another one is to follow the engine's vacuum, which makes room for it.
+    awaits_round: bool,
+}
+
+impl Sweeps {
+    /// Notes the end of a sweep that erased.
+    fn end_round(&mut self, unerased: Option<Unerased>, has_rebased: bool) {
+        self.unerased = unerased;
+        self.rounds += 1;
+        self.awaits_round = unerased == Some(Unerased::NoRoom)
+            && (has_rebased || self.rounds == 1)
+            && self.rounds < MAX_ERASING_SWEEPS;
+        if let Some(reason) = unerased.filter(|_| !self.awaits_round) {
+            tracing::warn!("vacuum: {reason}");
+        }
+    }
 }
 
 /// An engine whose users see only plain values.
@@ -511,7 +529,10 @@ impl Backend for Engine {
             _ => (false, true),
         };
         if extent == VacuumExtent::All {
-            lock(&self.sweeps).unerased = None;
+            let mut sweeps = lock(&self.sweeps);
+            sweeps.unerased = None;
+            sweeps.rounds = 0;
+            sweeps.awaits_round = false;
         }
         if starts_now {
             self.inner.start_vacuum(extent);
@@ -527,9 +548,10 @@ impl Backend for Engine {
         let Sweeps {
             is_requested,
             is_running,
+            awaits_round,
             ..
         } = *lock(&self.sweeps);
-        is_requested || is_running || self.inner.vacuums()
+        is_requested || is_running || awaits_round || self.inner.vacuums()
     }
 
     forward! { inner:

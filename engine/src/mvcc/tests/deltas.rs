@@ -394,3 +394,53 @@ fn bases_are_swept_although_each_batch_leaves_history_to_compact() {
     let stored = bench.view().stored_bytes().unwrap();
     assert!(stored < 600_000, "{stored}");
 }
+
+fn vacuum(store: &mut Store) {
+    store.backend().start_vacuum(VacuumExtent::All);
+    while store.backend().vacuums() {
+        let stepped = store.tidy(&mut Upkeep::default(), Instant::now(), false);
+        assert!(stepped.err().is_none_or(|error| error.is_no_space()));
+        store.backend().checkpoint().unwrap();
+    }
+}
+
+#[test]
+fn a_history_stays_short_when_a_vacuum_removes_its_first_version_whatever_the_setting() {
+    // LZ4 shrinks only the first of these values.
+    for (mut value, method) in [
+        (common_part(900), compressed::Method::Plain),
+        (text(1, 900), compressed::Method::Delta),
+    ] {
+        let tree = engine(&SimDisk::new(), false);
+        let mut bench = Bench::on(compressed::wrap_with_deltas(Arc::clone(&tree)).unwrap());
+        for version in 0..100 {
+            value[500] = version;
+            bench.put_with(PutRequest::new(b"key", &value)).unwrap();
+        }
+        bench.compact(5).unwrap();
+        finish_upkeep(&mut bench.store);
+        let before = bench.view().stored_bytes().unwrap();
+        drop(bench);
+        let mut bench = Bench::on(compressed::wrap_as(tree, method, None).unwrap());
+        vacuum(&mut bench.store);
+        assert!(bench.store.backend().value_stats().rebased_values > 90);
+        let after = bench.view().stored_bytes().unwrap();
+        assert!(after < before + before / 5, "{before}, {after}");
+    }
+}
+
+#[test]
+fn a_vacuum_removes_old_bases_in_rounds_if_the_disk_cannot_hold_all_new_ones() {
+    let disk = SimDisk::new();
+    let mut bench = Bench::on(engine(&disk, true));
+    for number in (0..2).flat_map(|_| 0..250) {
+        let value = text(number, 60_000);
+        (bench.put_with(PutRequest::new(&key(number), &value))).unwrap();
+    }
+    compact_all(&mut bench.store);
+    bench.store.backend().checkpoint().unwrap();
+    disk.set_capacity(Some(disk.used_bytes() + (2 << 20)));
+    vacuum(&mut bench.store);
+    let stats = bench.store.backend().value_stats();
+    assert_eq!((stats.unerased, stats.base_bytes), (None, 0));
+}

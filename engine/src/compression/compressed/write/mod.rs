@@ -47,6 +47,8 @@ pub(super) struct CompressedBatch<'b> {
     /// The progress of the sweep, if this batch has done a step.
     place: Option<Place>,
     removed_bases: u64,
+    /// The way in which the batch stores its next value.
+    method: Method,
     /// Whether the batch stores a value plain unless it came compressed.
     is_hurried: bool,
     /// Whether the engine keeps the [header](super::header) of each encoded value in its leaf.
@@ -70,6 +72,7 @@ impl<'b> CompressedBatch<'b> {
             stored_ledger: ledger,
             place: None,
             removed_bases: 0,
+            method: engine.layer.codec.method,
             is_hurried: false,
             keeps_headers: false,
             records: None,

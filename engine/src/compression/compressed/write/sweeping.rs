@@ -8,7 +8,7 @@ use crate::backend::{Read, Result, TreeId, Unerased, VacuumExtent};
 use crate::compression::compressed::bases::{self, BaseId};
 use crate::compression::compressed::read::Shape;
 use crate::compression::compressed::sweep::{Findings, Marks, Place};
-use crate::compression::compressed::{Engine, OWN_TREE, shared_bases};
+use crate::compression::compressed::{Engine, Method, OWN_TREE, shared_bases};
 use crate::threads::lock;
 use crate::tuning::{MAX_SWEEP_STEP_PUTS, SWEEP_SPARE_BYTES, SWEEP_STEP_ENTRIES};
 
@@ -24,6 +24,7 @@ pub(super) struct Sweep {
     then_vacuum: bool,
     /// Why a value still depends on a removed version or on a shared base.
     unerased: Option<Unerased>,
+    has_rebased: bool,
 }
 
 impl Writer {
@@ -39,10 +40,7 @@ impl Writer {
         // The vacuum starts before the sweep is marked as finished, so that `vacuums` is never
         // false between the two.
         if let Some(sweep) = self.sweep.take().filter(|sweep| sweep.then_vacuum) {
-            if let Some(reason) = sweep.unerased {
-                tracing::warn!("vacuum: {reason}");
-            }
-            lock(&engine.sweeps).unerased = sweep.unerased;
+            lock(&engine.sweeps).end_round(sweep.unerased, sweep.has_rebased);
             engine.inner.start_vacuum(VacuumExtent::All);
         }
         lock(&engine.sweeps).is_running = false;
@@ -141,8 +139,14 @@ impl CompressedBatch<'_> {
         }
         let counters = &self.engine.layer.counters;
         counters.rebased_values.fetch_add(1, Relaxed);
+        if let Some(sweep) = &mut self.writer.sweep {
+            sweep.has_rebased = true;
+        }
         let was_hurried = std::mem::take(&mut self.is_hurried);
+        // The setting concerns only new values. Stored plain, a history of deltas might fill the disk.
+        let method = std::mem::replace(&mut self.method, Method::Delta);
         let put = self.put_after_predecessor(tree, key, &value);
+        self.method = method;
         self.is_hurried = was_hurried;
         put.map(|()| true)
     }
@@ -159,6 +163,11 @@ impl CompressedBatch<'_> {
     /// Begins a sweep if one is requested, and none is under way.
     fn begin_sweep(&mut self) {
         let mut sweeps = lock(&self.engine.sweeps);
+        if sweeps.awaits_round && !self.engine.inner.vacuums() {
+            sweeps.awaits_round = false;
+            sweeps.is_requested = true;
+            sweeps.then_vacuum = true;
+        }
         if self.writer.sweep.is_some() || !std::mem::take(&mut sweeps.is_requested) {
             return;
         }
@@ -172,6 +181,7 @@ impl CompressedBatch<'_> {
             puts: 0,
             then_vacuum: erases,
             unerased: None,
+            has_rebased: false,
         });
     }
 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::CompressedBatch;
-use crate::backend::{Encoding, Keep, Result, TreeId};
+use crate::backend::{Encoding, Keep, Peek, Result, TreeId};
 use crate::compression::compressed::bases::{self, BaseId, NO_BASE};
 use crate::compression::compressed::form::{self, Body, Delta, ESCAPED};
 use crate::compression::compressed::read::Shape;
@@ -128,7 +128,7 @@ impl CompressedBatch<'_> {
     /// Returns the entry in the history that holds the version before `value`, if `value` may be a
     /// delta from it.
     pub(super) fn predecessor(&self, tree: TreeId, value: &[u8]) -> Option<(TreeId, Vec<u8>)> {
-        let may_be_delta = self.store.codec().method == Method::Delta;
+        let may_be_delta = self.method == Method::Delta;
         let records = self.records.as_ref().filter(|_| may_be_delta)?;
         let version = records.version(tree, value)?;
         let is_long = value.len() - version.fields_bytes >= MIN_DELTA_BYTES;
@@ -143,10 +143,13 @@ impl CompressedBatch<'_> {
         let Some((tree, key)) = self.predecessor(tree, new.bytes) else {
             return Ok(None);
         };
-        // Only its encoded form shows where the value of an entry in the history begins.
         let shape = self.shape_of(tree, &key).ok().flatten();
-        let offer = shape.filter(|it| it.is_encoded());
-        let Some(offer) = offer.and_then(|shape| self.offer((tree, &key), shape, new)) else {
+        // As a base, a plain entry must leave its fields behind, so its leaf must have them all.
+        let has_fields = |stored: Peek<'_>| self.head_of(tree, &stored.bytes) > 0;
+        let shape = shape.filter(|it| {
+            it.is_encoded() || (self.store.inner.peek(tree, &key)).is_ok_and(|it| it.is_some_and(has_fields))
+        });
+        let Some(offer) = shape.and_then(|shape| self.offer((tree, &key), shape, new)) else {
             return Ok(None);
         };
         let stored = self.as_delta(new, &offer);
@@ -195,9 +198,8 @@ impl CompressedBatch<'_> {
     }
 
     fn compresses(&self, tree: TreeId, new: &NewVersion<'_>) -> bool {
-        let codec = self.store.codec();
-        codec.method == Method::Delta
-            && !codec.skips(tree)
+        self.method == Method::Delta
+            && !self.store.codec().skips(tree)
             // Among records, only a value is compressed, and never the fields before it.
             && (new.head > 0 || self.records.is_none())
             && (MIN_DELTA_BYTES..=MAX_PLAIN_BYTES).contains(&new.length)
@@ -322,7 +324,7 @@ impl CompressedBatch<'_> {
     pub(super) fn alone<'v>(&mut self, tree: TreeId, new: &NewVersion<'v>) -> Cow<'v, [u8]> {
         let codec = &self.engine.layer.codec;
         let value = new.bytes;
-        let compressed = match codec.method {
+        let compressed = match self.method {
             Method::Lz4 if !codec.skips(tree) => form::lz4(codec.prefix(), value),
             _ if self.compresses(tree, new) => self.pack(new),
             _ => None,
