@@ -239,7 +239,8 @@ impl<'v> Checker<'v> {
     }
 
     fn run(&mut self, run: OverflowRef, leaf_birth: StateNumber) -> Result<()> {
-        let first = self.view.run(run)?;
+        let first = self.view.run(run);
+        let first = first.inspect_err(|_| self.page_file.condemn(run.page))?;
         self.identity(first, run.page, leaf_birth)?;
         self.report.pages += run.pages();
         self.mark(Place::Run(run).pages())
