@@ -17,10 +17,13 @@ use std::time::{Duration, Instant};
 use super::{copies, truncation};
 use crate::backend::{Applied, BackendError, Result};
 use crate::btree::file::{PageFile, StateView, disk_error};
-use crate::btree::page::{Extent, META_PAGES, Meta, PageNumber, SECTOR_BYTES, StoreState, bits_of};
+use crate::btree::page::{
+    ChunkWords, Extent, META_PAGES, Meta, PageNumber, SECTOR_BYTES, StoreState, bits_of,
+};
 use crate::btree::repair::Checkpointed;
 use crate::btree::space::{FreeMap, NewPages, ZONE_PAGES};
-use crate::btree::store::{NAME, TreeStore};
+use crate::btree::store::{LastCheckpoint, NAME, TreeStore};
+use crate::btree::value_log::Segment;
 use crate::mutations::{Mutation, is_on};
 use crate::threads;
 use crate::tuning::{CLOSING_CHECKPOINT_ZONES, WRITE_BACK_LONGEST_PAUSE, WRITE_BACK_STEP_ZONES};
@@ -48,8 +51,8 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
     store.check_writable()?;
     let _guard = StopWritesOnPanic(store);
 
-    let kept_twice = store.page_file().repairer().kept_twice;
-    let root_to_copy = |state: &StoreState| state.roots.get(usize::from(kept_twice?.0))?.page;
+    let newest = store.published().pin().state;
+    let lacks_copies = last.meta.copies.is_none() && root_to_copy(store, &newest).is_some();
 
     // Publishing a batch holds the same lock, so the state and its pages match.
     let (pin, live, segments, mut new_pages) = {
@@ -57,7 +60,6 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
         let pin = store.published().seal();
         let damage = store.page_file().damage_log();
         let is_map_damaged = || last.free_map.pages().any(|page| damage.has(page.0));
-        let lacks_copies = last.meta.copies.is_none() && root_to_copy(&pin).is_some();
         if pin.number == last.meta.state.number && !is_map_damaged() && !lacks_copies {
             drop((pin, space));
             store.recycle();
@@ -89,28 +91,13 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
     fill_checksums(page_file, view, &new_pages.without_checksum, is_cold)
         .map_err(|error| store.stop_writes(error))?;
 
-    let copies = root_to_copy(&state).map(|root| copies::of_tree(view, root));
+    let copies = root_to_copy(store, &state).map(|root| copies::of_tree(view, root));
 
-    // Takes the file's length before the sync, so that the sync makes this length durable.
-    let (free_map, end) = {
-        let mut space = store.space();
-        let mut plan = |copies: &[u64]| {
-            let segments = Arc::clone(&segments);
-            (last.free_map).plan(page_file, &mut space, live.clone(), segments, copies.into())
-        };
-        let planned = match plan(copies.as_deref().unwrap_or_default()) {
-            // The reserve has no room for copies, and a full disk needs this checkpoint.
-            Err(error) if error.is_no_space() && copies.is_some() => plan(&[]),
-            planned => planned,
-        };
-        match planned {
-            Ok(plan) => (plan, page_file.end()),
-            Err(error) => {
-                space.add_unwritten(&new_pages);
-                return Err(store.stop_writes_unless_full(error));
-            }
-        }
-    };
+    let planned = plan_free_map(store, &last.free_map, &live, &segments, copies);
+    let (free_map, end) = planned.map_err(|error| {
+        store.space().add_unwritten(&new_pages);
+        store.stop_writes_unless_full(error)
+    })?;
     let meta = Meta {
         sequence: last.meta.sequence + 1,
         state,
@@ -135,24 +122,62 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
         return is_durable.map(|_| last.meta.state.applied);
     }
 
-    let replaced = last.free_map.replaced_by(&free_map);
     page_file.repairer().follow(Checkpointed {
         state,
         live,
         segments,
         copies: Arc::clone(&free_map.copies),
     });
-    store.space().durable = free_map.used();
-    last.meta = meta;
-    last.free_map = free_map;
-    store.set_durable(state.number, state.applied);
-    release(store, &replaced);
+    adopt(store, &mut last, LastCheckpoint { meta, free_map });
     drop(pin);
     store.recycle();
     debug_assert!(has_a_use_for_each_page(store, &last.free_map));
     last.meta = copy_meta(store, meta)?;
     truncation::after_checkpoint(store)?;
     Ok(state.applied)
+}
+
+/// Returns the root of the tree that is kept twice, if there is one.
+fn root_to_copy(store: &TreeStore, state: &StoreState) -> Option<PageNumber> {
+    let tree = store.page_file().repairer().kept_twice?;
+    state.roots.get(usize::from(tree.0))?.page
+}
+
+/// Makes the durable checkpoint `new` the `last` one, and frees the old free map.
+fn adopt(store: &TreeStore, last: &mut LastCheckpoint, new: LastCheckpoint) {
+    let replaced = last.free_map.replaced_by(&new.free_map);
+    store.space().durable = new.free_map.used();
+    *last = new;
+    store.set_durable(last.meta.state.number, last.meta.state.applied);
+    release(store, &replaced);
+}
+
+/// Plans the free map that follows `last`. Also returns the file's length, which is taken before
+/// the sync, so that the sync makes it durable.
+fn plan_free_map(
+    store: &TreeStore,
+    last: &FreeMap,
+    live: &[Arc<ChunkWords>],
+    segments: &Arc<[Segment]>,
+    copies: Option<Vec<u64>>,
+) -> Result<(FreeMap, u64)> {
+    let page_file = store.page_file();
+    let mut space = store.space();
+    let mut plan = |copies: &[u64]| {
+        last.plan(
+            page_file,
+            &mut space,
+            live.to_vec(),
+            Arc::clone(segments),
+            copies.into(),
+        )
+    };
+    let free_map = match plan(copies.as_deref().unwrap_or_default()) {
+        // The reserve has no room for copies, and a full disk needs this checkpoint.
+        Err(error) if error.is_no_space() && copies.is_some() => plan(&[])?,
+        planned => planned?,
+    };
+    Ok((free_map, page_file.end()))
 }
 
 /// Returns whether every page of the file is accounted for by the meta pages, the durable
