@@ -464,6 +464,9 @@ pub(crate) const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a physical compaction waits for clients that still read the old history.
 pub(crate) const COMPACTION_READER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a defragmentation waits for such clients. It then frees what it can, and fails.
+pub(crate) const VACUUM_READER_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// How long members retain compacted history so that the watches of a failing member can resume on another.
 /// It covers the time until that member notices its isolation, and the client's reconnection.
 pub(crate) const WATCH_RESUME_PERIOD: Duration = Duration::from_secs(5);

@@ -305,6 +305,7 @@ impl Store {
             max_bytes: u64::MAX,
             rules: EntryRules::newest(),
             as_etcd: false,
+            passes_lost_leases: false,
             put_bytes: 0,
             counts: OperationCounts::default(),
         };

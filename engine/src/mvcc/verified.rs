@@ -22,6 +22,20 @@ use crate::forward::forward;
 /// A snapshot or a batch whose reads fail instead of returning a damaged value.
 struct Verified<S>(S);
 
+/// A snapshot or a batch.
+trait Source: Deref<Target: Read> {
+    /// Tells the engine of damage. A batch need not, because its caller cannot go on.
+    fn report(&self, _what: &str) {}
+}
+
+impl Source for Box<dyn Batch + '_> {}
+
+impl Source for Arc<dyn Snapshot> {
+    fn report(&self, what: &str) {
+        self.note_damage(what);
+    }
+}
+
 pub(super) fn snapshot(backend: &dyn Backend, stored: Arc<dyn Snapshot>) -> Arc<dyn Snapshot> {
     if backend.name() == BTREE {
         return stored;
@@ -49,7 +63,7 @@ fn damaged_length(tree: TreeId, key: &[u8], entry: &[u8]) -> Option<usize> {
     (record.hash? != record_hash(key, &record)).then_some(record.value.len())
 }
 
-fn verify(tree: TreeId, key: &[u8], entry: &[u8]) -> Result<()> {
+fn verify(source: &impl Source, tree: TreeId, key: &[u8], entry: &[u8]) -> Result<()> {
     if damaged_length(tree, key, entry).is_none() {
         return Ok(());
     }
@@ -58,6 +72,7 @@ fn verify(tree: TreeId, key: &[u8], entry: &[u8]) -> Result<()> {
         "tree {}, key {key:?}: the value does not match its hash",
         tree.0
     );
+    source.report(&what);
     Err(BackendError::corrupt("revisions", what))
 }
 
@@ -70,10 +85,10 @@ fn without_damaged_value<'p>(tree: TreeId, key: &[u8], mut found: Peek<'p>) -> P
     found
 }
 
-impl<S: Deref<Target: Read>> Read for Verified<S> {
+impl<S: Source> Read for Verified<S> {
     fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
         let found = self.0.get(tree, key)?;
-        (found.iter()).try_for_each(|entry| verify(tree, key, entry))?;
+        (found.iter()).try_for_each(|entry| verify(&self.0, tree, key, entry))?;
         Ok(found)
     }
 
@@ -86,7 +101,7 @@ impl<S: Deref<Target: Read>> Read for Verified<S> {
     ) -> Result<()> {
         let mut failed = Ok(());
         self.0.scan(tree, bounds, direction, &mut |key, entry| {
-            let flow = verify(tree, key, entry).map(|()| visit(key, entry));
+            let flow = verify(&self.0, tree, key, entry).map(|()| visit(key, entry));
             break_on_error(flow, &mut failed)
         })?;
         failed

@@ -8,6 +8,7 @@
 
 use varve_types::{Action, ApiError, KeyValue, NodePut, PutRequest};
 
+use super::damage::LOST;
 use super::deletion::{DeletionLimits, MaskedBatch, PackedPeeks, Recount, Survey};
 use super::entries::{complete_if_intact, decode, has_metadata, whole_unless};
 use super::entry_rules::EntryRules;
@@ -69,7 +70,8 @@ struct PreparedVersion<'k> {
 
 impl<'b> OldVersion<'b> {
     fn find(batch: &'b dyn Batch, key: &[u8], needs_value: bool) -> Result<Option<Self>> {
-        let Some(found) = batch.peek(LATEST, key)? else {
+        let is_replaceable = |found: &Peek<'_>| found.length == LOST.len() && !needs_value;
+        let Some(found) = batch.peek(LATEST, key)?.filter(|it| !is_replaceable(it)) else {
             let tombstone = batch.get(DEAD, key)?;
             return Ok(tombstone.map(|bytes| Self {
                 found: Peek::whole(bytes),
@@ -218,6 +220,8 @@ pub(super) struct BatchWriter<'b> {
     /// be truncated ([`View::read_txn_as_etcd`](super::View::read_txn_as_etcd)). False in an embedded store,
     /// because its log cannot record when such a rule changed.
     pub(super) as_etcd: bool,
+    /// Whether a key may leave a lease whose entry is damaged. Only a detour of a sole member sets this.
+    pub(super) passes_lost_leases: bool,
     /// Bytes of the keys and values that the batch has put.
     pub(super) put_bytes: u64,
     pub(super) counts: OperationCounts,

@@ -301,3 +301,22 @@ fn a_key_that_changes_after_its_first_read_is_not_reported_as_absent() {
     flip(&disk, b"marked key");
     assert!(fails(read.get(TREE, marked)));
 }
+
+#[test]
+fn no_scan_is_short_after_the_count_of_a_leaf_or_a_branch_has_changed() {
+    const KIND: usize = 4;
+    const SLOTS: usize = 6;
+    for kind in [1, 2] {
+        let (disk, store) = build(LENGTHS[0]);
+        publish(&store, |batch| put(batch, COUNT..1000, LENGTHS[0]));
+        store.checkpoint().unwrap();
+        let read = store.snapshot().unwrap();
+        scan(&*read).unwrap();
+        for (number, page) in bytes_of(&disk).chunks(PAGE_BYTES).enumerate().skip(2) {
+            if page[KIND] == kind && page[SLOTS] > 1 {
+                overwrite(&disk, number * PAGE_BYTES + SLOTS, &[page[SLOTS] - 1]);
+            }
+        }
+        assert!(fails(scan(&*read)), "kind {kind}");
+    }
+}

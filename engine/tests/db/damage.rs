@@ -328,3 +328,14 @@ fn a_compaction_gets_past_damaged_history() {
     db.put(b"later", b"yes").unwrap();
     assert_eq!(db.get(b"later").unwrap().unwrap().value, b"yes");
 }
+
+#[test]
+fn a_store_without_a_checkpoint_opens_although_its_first_meta_page_is_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Db::open(&dir, options()).unwrap();
+    db.put(b"key", b"value").unwrap();
+    drop(db);
+    flip(dir.path(), 400);
+    let db = Db::open(&dir, options()).unwrap();
+    assert_eq!(db.get(b"key").unwrap().unwrap().value, b"value");
+}

@@ -20,6 +20,7 @@ use crate::responder::Responder;
 use crate::snapshot::incoming::LoadedStore;
 use crate::tuning::{
     COMPACTION_DEADLINE, COMPACTION_READER_TIMEOUT, MAX_APPLY_BATCH_ENTRIES, VACUUM_DEADLINE,
+    VACUUM_READER_TIMEOUT,
 };
 
 /// The state machine, with the callers that wait for its maintenance.
@@ -43,6 +44,8 @@ pub(crate) struct AppliedMember {
     vacuum: Vec<Responder<()>>,
     /// When the vacuum in progress began.
     vacuum_since: Option<Instant>,
+    /// Whether readers kept compacted history when the running vacuum began.
+    vacuum_misses_history: bool,
     /// Callers waiting for the next vacuum. A vacuum frees only the space that was unused when
     /// it started, so it does not answer later requests.
     next_vacuum: Vec<Responder<()>>,
@@ -61,6 +64,7 @@ impl AppliedMember {
             kept_since: None,
             vacuum: Vec::new(),
             vacuum_since: None,
+            vacuum_misses_history: false,
             next_vacuum: Vec::new(),
         }
     }
@@ -152,6 +156,22 @@ impl AppliedMember {
             self.recent_history = RecentHistory::new(compacted);
         }
         self.recent_history.oldest_needed(compacted, now)
+    }
+
+    /// Returns the reply to a vacuum that has ended: an error if removed values may remain in the store's file.
+    fn vacuum_result(&self) -> Result<(), ApiError> {
+        match self.backend().value_stats().unerased {
+            Some(Unerased::NoRoom) => Err(ApiError::NoSpace),
+            Some(Unerased::Damage) => Err(ApiError::Corrupt),
+            Some(_) => Err(ApiError::Timeout),
+            None if self.vacuum_misses_history => {
+                tracing::warn!(
+                    "vacuum: compacted history remains, because a client still reads it"
+                );
+                Err(ApiError::Timeout)
+            }
+            None => Ok(()),
+        }
     }
 
     /// Notes the start and the end of compaction and vacuum, for monitoring.
@@ -278,9 +298,6 @@ impl Machine for AppliedMember {
             }
         }
         let oldest = self.oldest_to_resume(now);
-        // A vacuum must erase all compacted history, so its readers get only a short time.
-        let has_waited = (self.kept_since).is_some_and(|it| now - it >= COMPACTION_READER_TIMEOUT);
-        let oldest = Some(oldest).filter(|_| self.next_vacuum.is_empty() || !has_waited);
         let more = match self.state_machine.tidy(now, is_idle, oldest) {
             Err(error) if error.is_no_space() => {
                 self.refuse_vacuums(ApiError::NoSpace);
@@ -303,14 +320,17 @@ impl Machine for AppliedMember {
         }
         let is_kept = self.shared.view().compaction_pending();
         self.kept_since = is_kept.then(|| self.kept_since.unwrap_or(now));
-        if !is_kept || has_waited {
+        let has_waited = |timeout| self.kept_since.is_none_or(|since| now - since >= timeout);
+        // A vacuum is to erase all compacted history, so it waits longer for its readers.
+        let may_vacuum = has_waited(VACUUM_READER_TIMEOUT);
+        if has_waited(COMPACTION_READER_TIMEOUT) {
             for responder in self.compactions.drain(..) {
                 responder.respond(Ok(()));
             }
         }
         if !self.backend().vacuums() {
             for responder in std::mem::take(&mut self.vacuum) {
-                responder.respond(vacuum_result(self.backend()));
+                responder.respond(self.vacuum_result());
             }
             if let Some(since) = self.vacuum_since.take() {
                 let took = (now - since).as_millis();
@@ -318,7 +338,8 @@ impl Machine for AppliedMember {
                 total.record(u64::try_from(took).unwrap_or(u64::MAX));
             }
         }
-        if self.vacuum.is_empty() && !self.next_vacuum.is_empty() && !is_kept {
+        if self.vacuum.is_empty() && !self.next_vacuum.is_empty() && may_vacuum {
+            self.vacuum_misses_history = is_kept;
             self.vacuum = std::mem::take(&mut self.next_vacuum);
             self.state_machine.start_vacuum();
             self.vacuum_since = Some(now);
@@ -353,16 +374,6 @@ impl Machine for AppliedMember {
 
     fn is_no_space(error: &RaftError) -> bool {
         error.is_no_space()
-    }
-}
-
-/// Returns the reply to a vacuum that has ended: an error if removed values may remain in the store's file.
-fn vacuum_result(backend: &dyn Backend) -> Result<(), ApiError> {
-    match backend.value_stats().unerased {
-        None => Ok(()),
-        Some(Unerased::NoRoom) => Err(ApiError::NoSpace),
-        Some(Unerased::Damage) => Err(ApiError::Corrupt),
-        Some(_) => Err(ApiError::Timeout),
     }
 }
 

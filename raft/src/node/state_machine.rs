@@ -25,6 +25,7 @@ use crate::consensus::reconfiguration::AppliedChange;
 use crate::consensus::state_comparison::{StateHash, StateMark};
 use crate::error::RaftError;
 use crate::membership::Membership;
+use crate::membership::change::Change;
 use crate::node::batch::{ApplyBatch, ChangeOutcome, ProposalReplies};
 use crate::node::clock::{WallClock, wall_clock};
 use crate::node::metrics::Metrics;
@@ -193,9 +194,12 @@ impl StateMachine {
 
     /// Returns whether no other member applies `jobs`, so that this one may deviate from them.
     fn is_alone(&self, jobs: &VecDeque<ApplyJob>) -> bool {
-        let is_change =
-            |job: &ApplyJob| matches!(job, ApplyJob::Entry(entry) if entry.change.is_some());
-        self.membership.members().count() == 1 && !jobs.iter().any(is_change)
+        let adds_member = |job: &ApplyJob| match job {
+            ApplyJob::Entry(entry) => (entry.change.as_ref())
+                .is_some_and(|it| !matches!(it.tagged.change, Change::Update { .. })),
+            _ => false,
+        };
+        self.membership.members().count() == 1 && !jobs.iter().any(adds_member)
     }
 
     /// Applies the first of `jobs` alone. Mends the store, and refuses the commands that still need
@@ -502,18 +506,17 @@ impl StateMachine {
     }
 
     /// Runs one step of compaction or vacuum, as [`Store::tidy`]. Keeps the history from revision
-    /// `oldest` on, and the history that open readers need. Without `oldest`, keeps neither.
+    /// `oldest` on, and the history that open readers need.
     pub(crate) fn tidy(
         &mut self,
         now: Instant,
         is_idle: bool,
-        oldest: Option<i64>,
+        oldest: i64,
     ) -> Result<bool, RaftError> {
         let view = self.store.view();
         let is_compacted = view.compaction_pending();
         if is_compacted {
-            let by_readers = self.watchers.oldest_needed(view.compacted(), now);
-            let mut needed = oldest.map_or(view.compacted(), |it| it.min(by_readers));
+            let mut needed = oldest.min(self.watchers.oldest_needed(view.compacted(), now));
             if needed < view.compacted() {
                 let bytes = self.membership.quota_bytes().max(MIN_READER_HISTORY_BYTES);
                 needed = match view.oldest_within(needed, bytes) {

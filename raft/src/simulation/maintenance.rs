@@ -88,6 +88,8 @@ impl World {
         match answer {
             Ok(()) => self.count("defrag"),
             Err(ApiError::NoSpace) if self.hosts[&id].had_disk_fault => {}
+            // A slow reader has kept removed versions in the store.
+            Err(ApiError::Timeout) => {}
             Err(error) => self.violation(&format!("{id:x} does not defragment: {error}")),
         }
         self.check_member(id);

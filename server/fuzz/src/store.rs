@@ -240,7 +240,8 @@ pub(crate) fn compressed_transaction(body: &[u8]) -> bool {
         let view = batch.publish(Applied::default()).expect("room").view;
         assert!(view.bytes_in_use() <= 2 * before + (saved + 20 * body.len()) as u64);
         let all = view.range(&RangeRequest::new(b"\0", b"\0"));
-        (reply, view.hash(), all.expect("no damage"))
+        // Only its reader can find out that a delta has a wrong hash.
+        (reply, view.hash(), all.ok())
     });
     assert!(composed == built);
     built.0.result.is_ok()

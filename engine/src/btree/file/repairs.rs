@@ -27,6 +27,27 @@ impl<'v> StateView<'v> {
         Ok(page)
     }
 
+    /// Fails if a page that the caller has used has changed since it was verified. A repair helps
+    /// only the next read.
+    pub(crate) fn verify_again(&self, page: &TreePage) -> Result<()> {
+        if !page.contradicts_its_checksum() {
+            return Ok(());
+        }
+        let error = self.damaged(page.number(), PageDamage::Changed);
+        // The page's own number may be among the changed bytes.
+        if std::ptr::eq(page, self.page_file.address(page.number())) {
+            self.page_file.condemn(page.number());
+        }
+        Err(error)
+    }
+
+    /// Verifies a branch whose child cannot be read, because the fault may lie in its reference.
+    #[cold]
+    pub(crate) fn suspect(&self, branch: &TreePage) {
+        // The caller returns the child's error.
+        let _ = self.verify_again(branch);
+    }
+
     /// Reports a page that has changed since it was verified. Returns it if it can be repaired.
     #[cold]
     pub(super) fn page_after_change(&self, number: PageNumber) -> Result<&'v TreePage> {

@@ -211,7 +211,7 @@ fn check_other_meta(
     let LastCheckpoint { meta, free_map } = last;
     let what = match other {
         FoundMeta::Valid(other) => return Ok(other.state != meta.state),
-        FoundMeta::Blank if meta.sequence == 0 => return Ok(false),
+        FoundMeta::Blank if meta.sequence == 0 => return Ok(true),
         FoundMeta::Blank => "is blank",
         FoundMeta::Invalid(what) | FoundMeta::Foreign(what) | FoundMeta::Version(what) => what,
     };

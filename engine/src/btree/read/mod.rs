@@ -53,7 +53,7 @@ fn leaf_for<'v>(
         }
         let child = page.child_page(page.child_for(key));
         view.prefetch(child, SLOT_LINES);
-        page = read(&view, child)?;
+        page = read(&view, child).inspect_err(|_| view.suspect(page))?;
     }
     Err(view.too_deep(page.number()))
 }
@@ -107,9 +107,25 @@ impl<'v> LeafWalk<'v> {
             self.branches.push((page, index));
             let child = page.child_page(index);
             self.view.prefetch(child, SLOT_LINES);
-            page = self.view.page(child)?;
+            page = (self.view.page(child)).inspect_err(|_| self.view.suspect(page))?;
         }
         Ok(page)
+    }
+
+    /// Fails if `leaf` or a branch above it may hide entries, because it has changed since its first read.
+    ///
+    /// The entries that a scan visits have checksums, and the parent has their count. So only a scan
+    /// that is `at_edge` of the leaf's keys, or finds none, must verify whole pages.
+    fn verify_leaf(&self, root: &Root, leaf: &'v TreePage, at_edge: bool) -> Result<()> {
+        let parent = self.branches.last();
+        let sums = parent.map_or(root.sums, |(page, index)| page.child(*index).sums);
+        if at_edge || sums.entries != leaf.count() as u64 {
+            for (branch, _) in &self.branches {
+                self.view.verify_again(branch)?;
+            }
+            self.view.verify_again(leaf)?;
+        }
+        Ok(())
     }
 
     /// Prefetches the next leaf, if it has the same parent.
@@ -176,12 +192,16 @@ impl<'v> LeafWalk<'v> {
             let next = match self.direction {
                 Direction::Forward if index + 1 < page.count() => index + 1,
                 Direction::Backward if index > 0 => index - 1,
-                _ => continue,
+                _ => {
+                    self.view.verify_again(page)?;
+                    continue;
+                }
             };
             self.branches.push((page, next));
             let forward = self.direction == Direction::Forward;
             let edge = |page: &TreePage| if forward { 0 } else { page.count() - 1 };
-            return self.descend(page.child_page(next), edge).map(Some);
+            let leaf = self.descend(page.child_page(next), edge);
+            return leaf.map(Some).inspect_err(|_| self.view.suspect(page));
         }
         Ok(None)
     }
@@ -230,7 +250,7 @@ fn walk<'v>(
     is_whole: bool,
     visit: &mut impl FnMut(&[u8], &LeafEntry<'v>) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
-    let Some(root) = root.page.filter(|_| !is_empty(bounds)) else {
+    let Some(top) = root.page.filter(|_| !is_empty(bounds)) else {
         return Ok(());
     };
     let mut walk = LeafWalk {
@@ -242,13 +262,18 @@ fn walk<'v>(
     let mut visited = 0;
     let mut unchecked = 0;
     let mut key = Vec::with_capacity(64);
-    let mut leaf = Some(walk.start(root, bounds)?);
+    let mut leaf = Some(walk.start(top, bounds)?);
     let mut bounds = bounds;
     while let Some(page) = leaf {
         view.verify_old_leaf(page)?;
         walk.prefetch_next();
         walk.read_ahead();
         let range = page.slots_within(bounds);
+        let starts_at_edge = match direction {
+            Direction::Forward => range.start == 0 && bounds.0 != Bound::Unbounded,
+            Direction::Backward => range.end == page.count() && bounds.1 != Bound::Unbounded,
+        };
+        walk.verify_leaf(root, page, starts_at_edge || range.is_empty())?;
         prefetch_cells(page, range.clone());
         // If the end bound lies in this leaf, the scan stops here. The start bound does not apply
         // to the following leaves.

@@ -51,8 +51,8 @@ impl Path {
     ) -> Result<bool> {
         self.depth = 0;
         let mut number = root;
+        let mut page = view.page(root)?;
         loop {
-            let page = view.page(number)?;
             if page.is_leaf() {
                 let found = page.find(key);
                 self.push(view, number, found.unwrap_or_else(|index| index))?;
@@ -62,6 +62,7 @@ impl Path {
             self.push(view, number, index)?;
             number = page.child_page(index);
             view.prefetch(number, SLOT_LINES);
+            page = view.page(number).inspect_err(|_| view.suspect(page))?;
         }
     }
 

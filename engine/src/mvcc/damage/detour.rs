@@ -7,11 +7,11 @@
 //! |---|---|
 //! | to a key that is lost | the key stays lost |
 //! | to another key, without a condition | it is applied |
-//! | to another key, under a condition | the key is marked as [`LOST`] |
+//! | to another key, under a condition | the key is marked as [`LOST`], until it is put or deleted |
 //!
 //! Such a command takes a revision even if nothing of it is left, so that later commands get their
-//! former revisions. That is exact for puts. For a deletion or a condition on a lost key, it assumes
-//! that the command wrote.
+//! former revisions. For a deletion or a condition on a lost key, and for a put with a lost lease,
+//! that assumes that the command wrote.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use varve_types::{
 use super::{LOST, unless_damaged};
 use crate::backend::{Backend, keys_around, successor};
 use crate::mvcc::entries::{decode, has_metadata, peek};
-use crate::mvcc::error::{MvccError, Result};
+use crate::mvcc::error::Result;
 use crate::mvcc::keys::Revision;
 use crate::mvcc::reply::ReplyBudget;
 use crate::mvcc::store::{CommandResponse, Reply, WriteTxn};
@@ -100,6 +100,7 @@ impl WriteTxn<'_> {
         if is_replayed || ends_lease {
             self.writer.batch.stored_mut().outdate_lost();
         }
+        self.writer.passes_lost_leases = true;
         let mut way = Way {
             backend: self.backend,
             writer: &mut self.writer,
@@ -122,6 +123,7 @@ impl WriteTxn<'_> {
             }
             _ => {}
         }
+        self.writer.passes_lost_leases = false;
         let revision = self.writer.end_command();
         Ok(Reply { revision, result })
     }
@@ -157,7 +159,7 @@ impl Way<'_, '_> {
         let is_possible = self.is_certain
             && put.node == NodePut::default()
             && is_readable(writer, put.key)?
-            && txn::check_put(&*writer.batch, writer.state.revision, put).is_ok();
+            && was_accepted(writer, put);
         if !is_possible {
             return self.mark(put.key);
         }
@@ -177,6 +179,10 @@ impl Way<'_, '_> {
         if !self.is_certain || !is_readable(self.writer, key)? {
             return self.mark(key);
         }
+        self.remove(key, action)
+    }
+
+    fn remove(&mut self, key: &[u8], action: Action) -> Result<()> {
         let budget = &mut ReplyBudget::new(&self.writer.state, false, 0);
         let deleted = (self.writer).delete_range(KeyRange::One(key), action, false, budget);
         deleted.map(drop)
@@ -222,6 +228,10 @@ impl Way<'_, '_> {
         );
         self.writer.survey = Default::default();
         self.writer.settle(key)?;
+        // The hash, the sizes and the leases then do without the key, so a later write can replace the mark.
+        if is_readable(self.writer, key)? {
+            self.remove(key, Action::Silent)?;
+        }
         self.writer.batch.put(LATEST, key, LOST)?;
         self.take_revision()
     }
@@ -239,17 +249,22 @@ impl Way<'_, '_> {
     }
 }
 
-/// Returns whether a write can read the fields of `key`, and its lease.
+/// Returns whether a write can read the fields of `key`, or can replace its mark.
 fn is_readable(writer: &BatchWriter<'_>, key: &[u8]) -> Result<bool> {
-    let read = &*writer.batch;
-    let fields = || {
-        if let Some(found) = peek(read, LATEST, key, has_metadata)? {
-            let lease = decode(LATEST, key, &found.bytes)?.lease;
-            if lease != 0 {
-                lease::is_stored(read, lease)?;
-            }
-        }
-        Ok::<_, MvccError>(())
+    let fields = || match peek(&*writer.batch, LATEST, key, has_metadata)? {
+        Some(found) if found.length > LOST.len() => decode(LATEST, key, &found.bytes).map(drop),
+        _ => Ok(()),
     };
     Ok(unless_damaged(fields())?.is_some())
+}
+
+/// Returns whether `put` was valid. The keys of a lease prove that it exists, if its own entry is lost.
+fn was_accepted(writer: &BatchWriter<'_>, put: &PutRequest<'_>) -> bool {
+    let read = &*writer.batch;
+    match txn::check_put(read, writer.state.revision, put) {
+        Err(error) if error.is_damage() && put.lease != 0 => {
+            lease::key_from(read, put.lease, &[]).is_ok_and(|key| key.is_some())
+        }
+        checked => checked.is_ok(),
+    }
 }

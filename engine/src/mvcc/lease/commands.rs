@@ -70,7 +70,11 @@ impl BatchWriter<'_> {
         }
         self.batch.delete(LEASED, &leased_key(from, key))?;
         self.state.usage.remove_live(leased_bytes(key.len()));
-        if belongs_to_key(&*self.batch, from)? {
+        let is_own = match belongs_to_key(&*self.batch, from) {
+            Err(error) if error.is_damage() && self.passes_lost_leases => false,
+            is_own => is_own?,
+        };
+        if is_own {
             self.set_lease(from, None)?;
         }
         Ok(())

@@ -11,7 +11,7 @@ use crate::compression::compressed::{self, Compression};
 use crate::disk::sim::Rng;
 use crate::engines::memory::Memory;
 use crate::mvcc::hash::value_hash;
-use crate::mvcc::{CompressedValues, LATEST, MvccError, Published};
+use crate::mvcc::{CompressedValues, LATEST, Published};
 
 fn text(seed: u64, length: usize) -> Vec<u8> {
     let mut rng = Rng::new(seed);
@@ -206,7 +206,7 @@ fn a_busy_store_compresses_no_value_itself_but_keeps_those_short_that_came_compr
 }
 
 #[test]
-fn a_damaged_former_version_gives_no_delta_and_no_value() {
+fn a_damaged_former_version_gives_no_delta_and_no_wrong_value() {
     let value = object(0, 2);
     // A byte of the record's hash and one of its value, if it is plain, and then if it is a delta.
     for (is_delta, offset) in [(false, 8), (false, 1500), (true, 12), (true, 45)] {
@@ -223,11 +223,11 @@ fn a_damaged_former_version_gives_no_delta_and_no_value() {
             let mut bench = ManuallyDrop::new(Bench::with_deltas(&engine));
             assert_eq!(bench.compress(&txn), None);
             let applied = bench.run_body(&body, Load { is_busy, ..BUSY });
-            let is_damage = match applied.and_then(|_| bench.value_of_a()).unwrap_err() {
-                MvccError::Backend(error) => error.is_damage(),
-                error => matches!(error, MvccError::Damaged { .. }),
-            };
-            assert!(is_damage, "byte {offset}");
+            match applied.and_then(|_| bench.value_of_a()) {
+                // The new delta has replaced the damaged bytes.
+                Ok(found) => assert_eq!(found, value, "byte {offset}"),
+                Err(error) => assert!(error.is_damage(), "byte {offset}"),
+            }
         }
     }
 }

@@ -37,9 +37,12 @@ fn object(number: u64, version: u64) -> Vec<u8> {
     [common_part(3000), own_part(number, version)].concat()
 }
 
-/// Returns bytes that LZ4 shrinks.
+/// Returns bytes that compress by their zeroes alone, so that the bytes after them stay as they are.
 fn common_part(length: usize) -> Vec<u8> {
-    text(0, length / 5).repeat(5)
+    let mut rng = Rng::new(0);
+    let mut part = Vec::from_iter((0..length / 5).map(|_| rng.below(256) as u8));
+    part.resize(length, 0);
+    part
 }
 
 /// Returns bytes that no compression changes.
@@ -399,7 +402,9 @@ fn vacuum(store: &mut Store) {
     store.backend().start_vacuum(VacuumExtent::All);
     while store.backend().vacuums() {
         let stepped = store.tidy(&mut Upkeep::default(), Instant::now(), false);
-        assert!(stepped.err().is_none_or(|error| error.is_no_space()));
+        if let Err(error) = stepped {
+            assert!(matches!(&error, MvccError::Backend(it) if it.is_no_space()));
+        }
         store.backend().checkpoint().unwrap();
     }
 }

@@ -120,6 +120,10 @@ fn after_a_replay_over_a_lost_leaf_each_key_has_its_acknowledged_value_or_fails(
     ];
     assert_eq!(found, expected);
     assert_eq!(store.view().unwrap().revision(), 1005);
+
+    let overwrite = txn(Vec::new(), vec![put(&keys[5])]);
+    store.apply(&overwrite).unwrap();
+    assert_eq!(store.get(&keys[5]), has(b"new"));
 }
 
 #[test]

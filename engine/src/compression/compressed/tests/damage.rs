@@ -47,7 +47,15 @@ fn a_store_opens_and_takes_values_although_the_leaf_of_its_ledger_or_newest_base
 
 #[test]
 fn a_damaged_byte_among_similar_values_costs_one_key_and_no_later_write() {
-    let value = |key: u8, version: u64| [object(0, version), noise(50, 256, key.into())].concat();
+    let value = |key: u8, version: u64| {
+        [
+            noise(600, 256, 999),
+            vec![0; 900],
+            vec![version as u8],
+            noise(50, 256, key.into()),
+        ]
+        .concat()
+    };
     for tag in [None, Some([9; 16])] {
         let disk = SimDisk::new();
         let bench = open(&disk, tag);

@@ -147,7 +147,8 @@ impl CompressedBatch<'_> {
         // As a base, a plain entry must leave its fields behind, so its leaf must have them all.
         let has_fields = |stored: Peek<'_>| self.head_of(tree, &stored.bytes) > 0;
         let shape = shape.filter(|it| {
-            it.is_encoded() || (self.store.inner.peek(tree, &key)).is_ok_and(|it| it.is_some_and(has_fields))
+            it.is_encoded()
+                || (self.store.inner.peek(tree, &key)).is_ok_and(|it| it.is_some_and(has_fields))
         });
         let Some(offer) = shape.and_then(|shape| self.offer((tree, &key), shape, new)) else {
             return Ok(None);
