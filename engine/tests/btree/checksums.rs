@@ -105,7 +105,7 @@ fn peek_scan(read: &dyn Read) -> Result<()> {
     })
 }
 
-fn vacuum(store: &Btree) {
+pub(crate) fn vacuum(store: &Btree) {
     store.start_vacuum(VacuumExtent::All);
     while store.vacuums() {
         publish(store, |batch| _ = batch.vacuum_step().unwrap());

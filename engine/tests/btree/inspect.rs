@@ -23,7 +23,7 @@ fn the_inspector_reports_the_meta_pages_and_entries_that_were_written() {
         other => panic!("{other:?}"),
     });
     let newest = *sequences.iter().max().expect("two");
-    assert_eq!((newest.0, newest.1), (6, 3));
+    assert_eq!((newest.0, newest.1), (7, 3));
     assert_eq!(sequences[(newest.0 % 2) as usize], newest);
 
     let tree = inspector.tree(1).expect("the tree");

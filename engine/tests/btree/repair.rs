@@ -297,3 +297,76 @@ fn the_values_of_a_discarded_leaf_are_reported_until_the_next_open_frees_them() 
     drop(store);
     assert_whole(&disk, &Model::default());
 }
+
+#[test]
+fn a_damaged_leaf_never_takes_over_the_keys_of_a_neighbour_that_is_emptied() {
+    const TREE: TreeId = TreeId(1);
+    for seed in 0..24 {
+        let random = &mut Random::new(seed);
+        let (disk, mut model) = build(&[1], 2000, long_key);
+        let leaves = of_level(&disk, 0);
+        let chosen = [0, leaves.len() - 1, random.below(leaves.len())];
+        zero(&disk, &[leaves[chosen[(seed as usize % 6).min(2)]]]);
+        let mut store = open(&disk).unwrap();
+        let keys = Vec::from_iter(model.trees[1].keys().cloned());
+        let read = store.snapshot().unwrap();
+        let is_lost = Vec::from_iter(keys.iter().map(|key| read.get(TREE, key).is_err()));
+        drop(read);
+        let first = is_lost.iter().position(|it| *it).unwrap();
+        let sides = [
+            0..first,
+            first + is_lost.iter().filter(|it| **it).count()..2000,
+        ];
+        for round in 0..12 {
+            let mut batch = store.begin().unwrap();
+            for side in sides.iter().filter(|side| !side.is_empty()) {
+                let mut ends = [0; 2].map(|_| side.start + random.below(side.len()));
+                ends.sort_unstable();
+                let from = [side.start, ends[0]][random.below(2)];
+                let to = [side.end - 1, ends[1]][random.below(2)];
+                let action = if round < 2 {
+                    seed as usize % 2
+                } else {
+                    random.below(3)
+                };
+                if action == 0 {
+                    let bounds = (Included(&keys[from][..]), Included(&keys[to][..]));
+                    batch.delete_range(TREE, bounds).unwrap();
+                }
+                for key in &keys[from..=to] {
+                    if action == 2 {
+                        batch.put(TREE, key, b"again").unwrap();
+                        model.tree(1).insert(key.clone(), b"again".to_vec());
+                    } else {
+                        let existed = model.tree(1).remove(key).is_some();
+                        assert_eq!(batch.delete(TREE, key).unwrap(), existed && action == 1);
+                    }
+                }
+            }
+            batch.publish(Applied::default()).unwrap();
+            if round % 3 == 1 {
+                store.checkpoint().unwrap();
+                drop(store);
+                store = open(&disk).unwrap();
+            }
+            let read = store.snapshot().unwrap();
+            for (key, is_lost) in keys.iter().zip(&is_lost) {
+                let found = read.get(TREE, key).ok().map(|it| it.map(Vec::from));
+                let expected = (!is_lost).then(|| model.trees[1].get(key).cloned());
+                assert!(found == expected, "seed {seed}, round {round}");
+            }
+        }
+        let mut batch = store.begin().unwrap();
+        batch.discard_lost(TREE, &keys[first]).unwrap();
+        batch.publish(Applied::default()).unwrap();
+        for key in &keys[first..sides[1].start] {
+            model.tree(1).remove(key);
+        }
+        store.checkpoint().unwrap();
+        drop(store);
+        let store = assert_whole(&disk, &model);
+        crate::checksums::vacuum(&store);
+        compare_all(&*store.snapshot().unwrap(), &model).unwrap();
+        check(&store);
+    }
+}

@@ -74,6 +74,7 @@ fn writers_wait_for_a_slow_checkpoint_once_the_log_reaches_max_log_bytes() {
 #[test]
 fn writes_during_a_checkpoint_do_not_trigger_a_redundant_second_checkpoint() {
     const BLOCK: u64 = 4096;
+    const SEQUENCE_OF_NEW_STORE: u64 = 1;
     let (disk, db) = slow(Options {
         checkpoint_log_bytes: 16 * BLOCK,
         ..options()
@@ -91,11 +92,10 @@ fn writes_during_a_checkpoint_do_not_trigger_a_redundant_second_checkpoint() {
     put(&db, 0..20);
     std::thread::sleep(Duration::from_millis(100));
     put(&db, 20..25);
-    let before = sequence();
     drop(turn);
-    until("made", || sequence() > before);
+    until("made", || sequence() > SEQUENCE_OF_NEW_STORE);
     std::thread::sleep(Duration::from_millis(200));
-    assert_eq!(sequence(), before + 1);
+    assert_eq!(sequence(), SEQUENCE_OF_NEW_STORE + 1);
     db.check().unwrap();
 }
 

@@ -51,7 +51,7 @@ pub(crate) enum LayoutFault {
         heap: usize,
         prefix_len: usize,
     },
-    #[error("is empty")]
+    #[error("is a branch without children")]
     Empty,
     #[error("has slot {index} pointing outside, at {offset}")]
     SlotOutside { index: usize, offset: usize },

@@ -86,7 +86,7 @@ fn validate_slotted(page: &TreePage) -> Result<(), LayoutFault> {
             prefix_len,
         });
     }
-    if count == 0 {
+    if count == 0 && page.is_branch() {
         return Err(LayoutFault::Empty);
     }
     let mut used = 0;

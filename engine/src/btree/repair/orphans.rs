@@ -118,7 +118,7 @@ fn outermost_key(
 ) -> Option<Vec<u8>> {
     for _ in 0..MAX_DEPTH {
         if page.is_leaf() {
-            return Some(joined(page.key_parts(slot(&page))));
+            return (page.count() > 0).then(|| joined(page.key_parts(slot(&page))));
         }
         (page, _) = survey.page(page.child_page(slot(&page)))?;
     }

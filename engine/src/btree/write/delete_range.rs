@@ -4,7 +4,8 @@
 //! A leaf is freed without being read if its parent has no overflow flag for it (no out-of-line
 //! values), and is old enough that a checkpoint and all readers may hold the leaf anyway.
 
-use std::ops::Bound;
+use std::ops::Bound::Unbounded;
+use std::ops::Range;
 
 use super::merge;
 use super::tree_writer::TreeWriter;
@@ -12,9 +13,9 @@ use crate::backend::{Bounds, Result, Sums};
 use crate::btree::page::{Child, Delta, MAX_DEPTH, PageNumber, StateNumber, TreePage, plus};
 use crate::btree::read::sums;
 
-/// The root of the remaining subtree, if anything remains, and the entry and byte counts of the
+/// The root of the remaining subtree, which may be empty, and the entry and byte counts of the
 /// removed entries.
-type Cut = (Option<PageNumber>, Sums);
+type Cut = (PageNumber, Sums);
 
 impl TreeWriter<'_, '_> {
     /// Removes the entries within `bounds`. Returns how many there were.
@@ -28,7 +29,7 @@ impl TreeWriter<'_, '_> {
         let root = self.root_page()?;
         let (page, removed) = self.cut(root, bounds, 0)?;
         debug_assert_eq!(removed, inside, "sums and entries differ");
-        self.root.page = page;
+        self.root.page = Some(page);
         self.root.sums = Delta::removed(removed).applied_to(self.root.sums);
         merge::shrink_root(self.pages, self.root)?;
         Ok(removed.entries)
@@ -52,76 +53,42 @@ impl TreeWriter<'_, '_> {
         let range = page.slots_within(bounds);
         let removed = page.leaf_sums(range.clone());
         if range.is_empty() {
-            return Ok((Some(number), removed));
-        }
-        if range.len() == page.count() {
-            self.drop_leaf(number)?;
-            return Ok((None, removed));
+            return Ok((number, removed));
         }
         let number = self.pages.writable(number)?;
         self.free_values(number, range.clone())?;
         self.pages.page_mut(number).remove_cells(range);
-        Ok((Some(number), removed))
+        Ok((number, removed))
     }
 
     fn cut_branch(&mut self, number: PageNumber, bounds: Bounds<'_>, depth: usize) -> Result<Cut> {
-        let page = self.pages.page(number)?;
-        let (first, last) = page.children_within(bounds);
-        // Handles the two children at the edges of the range. The children between them are removed
-        // as a whole.
+        let (edges, inner) = edges_and_inner_children(self.pages.page(number)?, bounds);
+        let mut removed = self.pages.page(number)?.branch_sums(inner.clone());
         let mut cuts = Vec::with_capacity(2);
-        if first == last {
-            cuts.push((first, self.cut(page.child_page(first), bounds, depth + 1)?));
-        } else {
-            let first_page = page.child_page(first);
-            let last_page = page.child_page(last);
-            let lower = (bounds.0, Bound::Unbounded);
-            let upper = (Bound::Unbounded, bounds.1);
-            cuts.push((first, self.cut(first_page, lower, depth + 1)?));
-            cuts.push((last, self.cut(last_page, upper, depth + 1)?));
-        }
-        let mut removed = cuts
-            .iter()
-            .fold(Sums::default(), |sums, (_, cut)| plus(sums, cut.1));
-        for index in first + 1..last {
-            let page = self.pages.page(number)?;
-            let child = page.child(index);
-            let level = page.level();
-            let birth = page.birth();
-            removed = plus(removed, child.sums);
-            self.drop_child(child, level - 1, birth)?;
+        for (index, bounds) in edges {
+            let child = self.pages.page(number)?.child_page(index);
+            let cut = self.cut(child, bounds, depth + 1)?;
+            removed = plus(removed, cut.1);
+            cuts.push((index, cut));
         }
         if removed.entries == 0 {
-            return Ok((Some(number), removed));
+            return Ok((number, removed));
+        }
+        for index in inner.clone() {
+            let page = self.pages.page(number)?;
+            self.drop_child(page.child(index), page.level() - 1, page.birth())?;
         }
         let number = self.pages.writable(number)?;
         let page = self.pages.page_mut(number);
-        let mut from = first + 1;
-        let mut to = last.max(first + 1);
-        for (index, cut) in &cuts {
-            match cut.0 {
-                Some(child) => {
-                    page.set_child_page(*index, child);
-                    page.add_child_sums(*index, Delta::removed(cut.1));
-                }
-                None => {
-                    from = from.min(*index);
-                    to = to.max(*index + 1);
-                }
-            }
+        for &(index, (child, sums)) in &cuts {
+            page.set_child_page(index, child);
+            page.add_child_sums(index, Delta::removed(sums));
         }
-        page.remove_cells(from..to);
-        if page.count() == 0 {
-            self.pages.free(number)?;
-            return Ok((None, removed));
+        page.remove_cells(inner.clone());
+        for &(index, _) in cuts.iter().rev() {
+            merge::fix_child(self.pages, number, index.min(inner.start))?;
         }
-        // The children next to the gap may have become underfull.
-        for index in [from, from.wrapping_sub(1)] {
-            if index < self.pages.page(number)?.count() {
-                merge::fix_child(self.pages, number, index)?;
-            }
-        }
-        Ok((Some(number), removed))
+        Ok((number, removed))
     }
 
     /// Frees a whole subtree. `birth` is the parent's birth (creating state), which is an upper
@@ -155,7 +122,7 @@ impl TreeWriter<'_, '_> {
     }
 
     /// Frees the values of a range of a leaf's entries.
-    fn free_values(&mut self, number: PageNumber, range: std::ops::Range<usize>) -> Result<()> {
+    fn free_values(&mut self, number: PageNumber, range: Range<usize>) -> Result<()> {
         if !self.pages.page(number)?.has_overflow() {
             return Ok(());
         }
@@ -166,5 +133,22 @@ impl TreeWriter<'_, '_> {
             }
         }
         Ok(())
+    }
+}
+
+/// Returns the one or two children of `branch` in which the range ends, each with its part of `bounds`,
+/// and the children that lie inside the range. The former take over the keys of the latter.
+fn edges_and_inner_children<'k>(
+    branch: &TreePage,
+    bounds: Bounds<'k>,
+) -> (Vec<(usize, Bounds<'k>)>, Range<usize>) {
+    let (first, last) = branch.children_within(bounds);
+    match bounds {
+        (Unbounded, _) => (vec![(last, bounds)], first..last),
+        _ if bounds.1 == Unbounded || first == last => (vec![(first, bounds)], first + 1..last + 1),
+        (start, end) => {
+            let edges = vec![(first, (start, Unbounded)), (last, (Unbounded, end))];
+            (edges, first + 1..last)
+        }
     }
 }

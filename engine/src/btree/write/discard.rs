@@ -42,16 +42,35 @@ impl TreeWriter<'_, '_> {
         self.unlink(&mut steps)
     }
 
-    /// Removes the child at the end of a path of branches, or the root if the path is empty.
-    fn unlink(&mut self, steps: &mut [PathStep]) -> Result<Discarded> {
+    /// Removes the child at the end of a path of branches, and the branches that have no other child.
+    fn unlink(&mut self, mut steps: &mut [PathStep]) -> Result<Discarded> {
         self.pages.make_path_writable(self.root, steps)?;
-        let Some((last, above)) = steps.split_last() else {
+        let mut has_leaks = true;
+        if let Some(last) = steps.last() {
+            let parent = self.pages.page(last.page)?;
+            has_leaks = parent.child(last.index).has_overflow || parent.level() > 1;
+        }
+        while let Some(last) = steps.last()
+            && self.pages.page(last.page)?.count() == 1
+        {
+            self.pages.free(last.page)?;
+            steps.split_off_last_mut();
+        }
+        if let Some((last, above)) = steps.split_last() {
+            self.remove_child(*last, above)?;
+        } else {
             *self.root = Root::default();
-            return Ok(Discarded::WithLeaks);
-        };
+        }
+        Ok(if has_leaks {
+            Discarded::WithLeaks
+        } else {
+            Discarded::Leaf
+        })
+    }
+
+    fn remove_child(&mut self, last: PathStep, above: &[PathStep]) -> Result<()> {
         let parent = self.pages.page_mut(last.page);
         let child = parent.child(last.index);
-        let has_leaks = child.has_overflow || parent.level() > 1;
         parent.remove_cell(last.index);
         let delta = Delta::removed(child.sums);
         for step in above {
@@ -59,11 +78,6 @@ impl TreeWriter<'_, '_> {
             branch.add_child_sums(step.index, delta);
         }
         self.root.sums = delta.applied_to(self.root.sums);
-        merge::rebalance(self.pages, self.root, above)?;
-        Ok(if has_leaks {
-            Discarded::WithLeaks
-        } else {
-            Discarded::Leaf
-        })
+        merge::rebalance(self.pages, self.root, above)
     }
 }

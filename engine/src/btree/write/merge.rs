@@ -1,13 +1,17 @@
 //! Merging a page that has become underfull with a neighbour.
 //!
 //! A page that is less than a quarter full is merged into a neighbour under the same parent, if
-//! that has room. Otherwise it stays, and the next change tries again. So no page is empty, but
-//! there is no lower limit on how full a page is, and a branch may have a single child.
+//! that has room. Otherwise it stays, and the next change tries again. So there is no lower
+//! limit on how full a page is, and a branch may have a single child.
+//!
+//! An empty leaf is removed, and a neighbour takes over its range of keys. A damaged leaf must not, because
+//! these keys would become unreadable. So a leaf stays empty if it has no intact neighbour.
 
 use super::batch_pages::BatchPages;
 use crate::backend::Result;
 use crate::btree::page::{
-    BODY_BYTES, Cells, Child, PageNumber, PathStep, Root, TreePage, joined, plus,
+    BODY_BYTES, Cells, Child, MAX_DEPTH, PageNumber, PathStep, Root, StateNumber, TreePage, joined,
+    plus,
 };
 
 /// Merge threshold: a page with fewer bytes in use is merged with a sibling.
@@ -35,25 +39,24 @@ pub(crate) fn rebalance(
     shrink_root(pages, root)
 }
 
-/// Removes the root as long as it is empty or has a single child.
+/// Frees an empty tree, and removes the root as long as it has a single child.
 pub(crate) fn shrink_root(pages: &mut BatchPages<'_>, root: &mut Root) -> Result<()> {
-    while let Some(number) = root.page {
-        let Some(page) = unless_damaged(pages, number)? else {
-            break;
-        };
-        let next = match page.count() {
-            0 => None,
-            1 if page.is_branch() => Some(page.child_page(0)),
-            _ => break,
-        };
+    if let Some(number) = root.page.take_if(|_| root.sums.entries == 0) {
+        return free_empty(pages, number, 0);
+    }
+    while let Some(number) = root.page
+        && let Some(page) = unless_damaged(pages, number)?
+        && page.is_branch()
+        && page.count() == 1
+    {
+        root.page = Some(page.child_page(0));
         pages.free(number)?;
-        root.page = next;
     }
     Ok(())
 }
 
 /// Removes child `index` of a branch if it is empty, or merges it if it is underfull. Returns
-/// whether the branch has lost a child. This batch must have created or copied the branch.
+/// whether the branch may need the same. This batch must have created or copied the branch.
 pub(crate) fn fix_child(
     pages: &mut BatchPages<'_>,
     parent: PageNumber,
@@ -61,19 +64,67 @@ pub(crate) fn fix_child(
 ) -> Result<bool> {
     let branch = pages.page(parent)?;
     let count = branch.count();
-    let number = branch.child_page(index);
-    let Some(child) = unless_damaged(pages, number)?.filter(|child| is_underfull(child)) else {
+    let child = branch.child(index);
+    if child.sums.entries == 0 {
+        return Ok(count == 1 || remove_empty(pages, parent, index)?);
+    }
+    if !unless_damaged(pages, child.page)?.is_some_and(is_underfull) {
         return Ok(false);
-    };
-    if child.count() == 0 {
-        pages.free(number)?;
-        pages.page_mut(parent).remove_cell(index);
-        return Ok(true);
     }
     if index + 1 < count && merge_with(pages, parent, index, index + 1)? {
         return Ok(true);
     }
     Ok(index > 0 && merge_with(pages, parent, index, index - 1)?)
+}
+
+/// Removes a child without entries, if an intact leaf can take over its range. Returns whether it did.
+fn remove_empty(pages: &mut BatchPages<'_>, parent: PageNumber, index: usize) -> Result<bool> {
+    let branch = pages.page(parent)?;
+    let empty = branch.child_page(index);
+    let last = |page: &TreePage| page.count() - 1;
+    if index > 0 && has_intact_edge(pages, branch.child_page(index - 1), last)? {
+        pages.page_mut(parent).remove_cell(index);
+    } else if index + 1 < branch.count()
+        && has_intact_edge(pages, branch.child_page(index + 1), |_| 0)?
+    {
+        let heir = branch.child(index + 1);
+        let branch = pages.page_mut(parent);
+        branch.set_child(index, heir);
+        branch.remove_cell(index + 1);
+    } else {
+        return Ok(false);
+    }
+    free_empty(pages, empty, 0)?;
+    Ok(true)
+}
+
+/// Returns whether the leaf is readable that `edge` leads to from page `number`.
+fn has_intact_edge(
+    pages: &BatchPages<'_>,
+    mut number: PageNumber,
+    edge: fn(&TreePage) -> usize,
+) -> Result<bool> {
+    for _ in 0..MAX_DEPTH {
+        match unless_damaged(pages, number)? {
+            Some(page) if page.is_branch() => number = page.child_page(edge(page)),
+            leaf => return Ok(leaf.is_some()),
+        }
+    }
+    Ok(false)
+}
+
+/// Frees a subtree without entries.
+fn free_empty(pages: &mut BatchPages<'_>, number: PageNumber, depth: usize) -> Result<()> {
+    let Some(page) = unless_damaged(pages, number)?.filter(|_| depth < MAX_DEPTH) else {
+        pages.free_without_reading(number, StateNumber::FIRST);
+        return Ok(());
+    };
+    if page.is_branch() {
+        for child in Vec::from_iter((0..page.count()).map(|index| page.child_page(index))) {
+            free_empty(pages, child, depth + 1)?;
+        }
+    }
+    pages.free(number)
 }
 
 /// Merges child `index` with the child `neighbour`, if they fit.
@@ -114,6 +165,9 @@ pub(super) fn try_merge(
     let view = pages.view();
     let left = view.page(children.0.page)?;
     let right = view.page(children.1.page)?;
+    if right.count() == 0 {
+        return remove_empty(pages, parent, index + 1);
+    }
     // Checks a cheap lower bound of the merged page's size first. Most attempts fail this check.
     if left.used() + right.used() > most_bytes + right.prefix_len() {
         return Ok(false);

@@ -14,7 +14,7 @@ use crate::btree::{Btree, Options};
 use crate::compression::compressed;
 use crate::disk::sim::Rng;
 use crate::disk::{Disk, OpenMode, SimDisk};
-use crate::mvcc::{DeletionLimits, LATEST, LiveEvents, UNDO_LOG};
+use crate::mvcc::{DeletionLimits, LATEST, LiveEvents, MvccError, UNDO_LOG};
 
 const KEYS: u64 = 40;
 const LEASE: i64 = 0x7fff_1234_5678_9abc;
