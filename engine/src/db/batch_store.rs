@@ -94,6 +94,10 @@ pub(super) trait BatchStore: Send + 'static {
     /// gets its new value or becomes unreadable.
     fn replay_around_damage(&mut self, batch: Logged<'_>) -> Result<()>;
 
+    /// Whether a batch's result can depend on a batch that was replayed around damage. All later batches
+    /// must then be replayed that way.
+    const HAS_CONDITIONS: bool;
+
     /// Runs one step of maintenance. Returns whether there is more to do. `is_idle` means that no
     /// batch arrived for a while.
     fn maintain(&mut self, now: Instant, is_idle: bool) -> Result<bool>;

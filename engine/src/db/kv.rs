@@ -495,6 +495,7 @@ impl Map {
 impl BatchStore for Map {
     type Output = ();
     const LOGGED: btree::LogCoverage = btree::LogCoverage::Partial;
+    const HAS_CONDITIONS: bool = false;
 
     fn backend(&self) -> &Arc<dyn Backend> {
         &self.backend

@@ -475,7 +475,10 @@ impl Revisioned {
             position += 1;
             match failures.enter(position) {
                 Some(detour) => txn.apply_detour(&command, detour, true)?,
-                None => txn.apply_silent(&command)?,
+                None => {
+                    txn.check_replayed(&command)?;
+                    txn.apply_silent(&command)?
+                }
             };
             Ok(())
         })?;
@@ -487,6 +490,7 @@ impl Revisioned {
 impl BatchStore for Revisioned {
     type Output = Written;
     const LOGGED: btree::LogCoverage = btree::LogCoverage::Complete;
+    const HAS_CONDITIONS: bool = true;
 
     fn backend(&self) -> &Arc<dyn Backend> {
         self.store.backend()

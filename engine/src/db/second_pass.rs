@@ -27,6 +27,7 @@ pub(super) struct SecondPass<'s, S> {
     store: &'s mut S,
     /// The LSN of the last batch that crash recovery replayed before it met a full disk or corruption.
     applied: Lsn,
+    has_met_damage: bool,
     pub(super) replayed: u64,
     pub(super) result: Result<()>,
 }
@@ -36,6 +37,7 @@ impl<'s, S: BatchStore> SecondPass<'s, S> {
         Ok(Self {
             applied: store.backend().snapshot()?.applied().index,
             store,
+            has_met_damage: false,
             replayed: 0,
             result: Ok(()),
         })
@@ -51,8 +53,12 @@ impl<'s, S: BatchStore> SecondPass<'s, S> {
 
     fn take(&mut self, batch: Logged<'_>) -> Result<()> {
         self.replayed += 1;
+        if self.has_met_damage && S::HAS_CONDITIONS {
+            return self.store.replay_around_damage(batch);
+        }
         match apply_with_maintenance(self.store, batch) {
             Err(error) if error.is_damage() => {
+                self.has_met_damage = true;
                 let lsn = batch.lsn;
                 tracing::error!(
                     "the replay of the batch at lsn {lsn} leaves out lost keys: {error}"

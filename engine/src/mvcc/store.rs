@@ -10,7 +10,7 @@ use varve_types::{
 };
 
 use super::check::MvccReport;
-use super::damage::is_trie_vacant;
+use super::damage::{Guesses, is_trie_vacant};
 use super::deletion::{DeletionLimits, MaskedBatch, Survey};
 use super::entries::oldest_change;
 use super::entries::put_meta;
@@ -119,6 +119,7 @@ pub struct Store {
     pub(super) mended_places: u64,
     /// Whether the page of the long keys is damaged, and the state hash proves that it had no live one.
     pub(super) is_trie_vacant: bool,
+    guesses: Guesses,
 }
 
 impl Store {
@@ -147,6 +148,7 @@ impl Store {
             removed: 0,
             is_unpublished: false,
             mended_places: 0,
+            guesses: Guesses::default(),
             is_trie_vacant,
         })
     }
@@ -325,6 +327,7 @@ impl Store {
             max_reply_bytes: options.max_reply_bytes,
             reply_bytes: 0,
             is_trie_vacant: self.is_trie_vacant,
+            guesses: &mut self.guesses,
         })
     }
 
@@ -368,6 +371,7 @@ pub struct WriteTxn<'s> {
     max_reply_bytes: usize,
     reply_bytes: usize,
     is_trie_vacant: bool,
+    pub(super) guesses: &'s mut Guesses,
 }
 
 /// The result of a published batch.

@@ -381,6 +381,9 @@ impl<'a> ApplyBatch<'a> {
         values: &CompressedValues<'_>,
         is_awaited: bool,
     ) -> Result<Reply, RaftError> {
+        if self.is_replayed {
+            txn.check_replayed(command)?;
+        }
         let spare = txn.bytes_in_use() - self.counted_bytes(txn);
         txn.limit_bytes(self.members().max_bytes().saturating_add(spare));
         txn.follow(self.members().cluster_version());

@@ -123,7 +123,8 @@ pub(crate) fn begin(
         healing.call_off(raft)?;
         return Err(refused(
             "Nothing was changed. There is no other member to heal from: restore a snapshot into \
-             another data directory with `varvectl snapshot restore`",
+             another data directory with `varvectl snapshot restore`, or rescue the readable keys \
+             with `varve export --from DATA_DIR --to FILE`",
         ));
     }
     tracing::error!(

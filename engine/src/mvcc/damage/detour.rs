@@ -11,7 +11,7 @@
 //!
 //! Such a command takes a revision even if nothing of it is left, so that later commands get their
 //! former revisions. For a deletion or a condition on a lost key, and for a put with a lost lease,
-//! that assumes that the command wrote.
+//! that is a [guess](super::guesses).
 
 use std::collections::BTreeMap;
 
@@ -101,6 +101,7 @@ impl WriteTxn<'_> {
             self.writer.batch.stored_mut().outdate_lost();
         }
         self.writer.passes_lost_leases = true;
+        let before = self.revision();
         let mut way = Way {
             backend: self.backend,
             writer: &mut self.writer,
@@ -125,6 +126,9 @@ impl WriteTxn<'_> {
         }
         self.writer.passes_lost_leases = false;
         let revision = self.writer.end_command();
+        if is_replayed && !is_plain_put(command) {
+            (before + 1..=revision).for_each(|it| self.guesses.add(it));
+        }
         Ok(Reply { revision, result })
     }
 }
@@ -267,4 +271,9 @@ fn was_accepted(writer: &BatchWriter<'_>, put: &PutRequest<'_>) -> bool {
         }
         checked => checked.is_ok(),
     }
+}
+
+/// Returns whether `command` took a revision whatever the store held.
+fn is_plain_put(command: &Command<'_>) -> bool {
+    matches!(command, Command::Put(put) if *put == PutRequest::new(put.key, put.value))
 }

@@ -16,6 +16,7 @@
 //! - A member of a cluster uses nothing of this, because it would differ from the others.
 
 mod detour;
+mod guesses;
 mod mend;
 mod rescue;
 
@@ -30,6 +31,7 @@ use super::{LATEST, UNDO_LOG, long_keys};
 use crate::backend::{ALL_KEYS, Backend, Direction, TreeId};
 
 pub use self::detour::{Detour, Failures};
+pub(super) use self::guesses::Guesses;
 pub use self::rescue::Loss;
 
 /// The value of an entry of LATEST or UNDO_LOG whose content is unknown. It decodes as neither a

@@ -127,6 +127,36 @@ fn after_a_replay_over_a_lost_leaf_each_key_has_its_acknowledged_value_or_fails(
 }
 
 #[test]
+fn a_replayed_write_is_not_dropped_because_a_guessed_revision_has_moved_its_condition() {
+    for kind in [Kind::Member, Kind::Db] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = kind.open(dir.path());
+        for number in 0..=LAST {
+            store.apply(&command(&key(number), b"old")).unwrap();
+        }
+        store.checkpoint();
+        let leaf = pages::first_leaf(&kind.store_file(dir.path()), 1);
+        let keys = [0, 700, 800].map(key);
+        let has = |key, revision| vec![Compare::equal(key, CompareTarget::Mod(revision))];
+        for command in [
+            txn(has(&keys[0], 1), vec![put(&keys[0])]),
+            command(&keys[1], b"between"),
+            txn(has(&keys[1], 1002), vec![put(&keys[1])]),
+            txn(has(&keys[2], 801), vec![put(&keys[2])]),
+        ] {
+            store.apply(&command).unwrap();
+        }
+        assert_eq!(store.get(&keys[1]).unwrap().unwrap(), b"new");
+        let killed = copy_of(dir.path());
+        pages::zero(&kind.store_file(killed.path()), leaf);
+
+        let store = kind.open(killed.path());
+        assert_eq!(store.get(&keys[1]), Err(Damaged));
+        assert_eq!(store.get(&keys[2]).unwrap().unwrap(), b"old");
+    }
+}
+
+#[test]
 fn a_snapshot_fails_until_lost_history_is_compacted() {
     let dir = tempfile::tempdir().unwrap();
     member(dir.path()).0.close();
