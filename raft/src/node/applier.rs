@@ -298,7 +298,8 @@ impl Machine for AppliedMember {
             }
         }
         let oldest = self.oldest_to_resume(now);
-        let more = match self.state_machine.tidy(now, is_idle, oldest) {
+        let vacuum_waits = !self.next_vacuum.is_empty();
+        let more = match self.state_machine.tidy(now, is_idle, oldest, vacuum_waits) {
             Err(error) if error.is_no_space() => {
                 self.refuse_vacuums(ApiError::NoSpace);
                 return Err(error);

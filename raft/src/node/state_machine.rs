@@ -506,17 +506,19 @@ impl StateMachine {
     }
 
     /// Runs one step of compaction or vacuum, as [`Store::tidy`]. Keeps the history from revision
-    /// `oldest` on, and the history that open readers need.
+    /// `oldest` on, and the history that [open readers](Watchers::oldest_needed) need.
     pub(crate) fn tidy(
         &mut self,
         now: Instant,
         is_idle: bool,
         oldest: i64,
+        vacuum_waits: bool,
     ) -> Result<bool, RaftError> {
         let view = self.store.view();
         let is_compacted = view.compaction_pending();
         if is_compacted {
-            let mut needed = oldest.min(self.watchers.oldest_needed(view.compacted(), now));
+            let by_readers = (self.watchers).oldest_needed(view.compacted(), now, vacuum_waits);
+            let mut needed = oldest.min(by_readers);
             if needed < view.compacted() {
                 let bytes = self.membership.quota_bytes().max(MIN_READER_HISTORY_BYTES);
                 needed = match view.oldest_within(needed, bytes) {

@@ -56,7 +56,7 @@ impl Watchers for Feed {
         self.notifications.push((events, view));
     }
 
-    fn oldest_needed(&mut self, _compacted: i64, _now: Instant) -> i64 {
+    fn oldest_needed(&mut self, _compacted: i64, _now: Instant, _is_waiting: bool) -> i64 {
         self.held.load(Ordering::Relaxed)
     }
 }

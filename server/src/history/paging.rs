@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use varve_engine::mvcc::{MvccError, RangeCursor, RangeEnd, RangeLimits, View};
@@ -74,9 +74,9 @@ pub struct Paging {
 }
 
 impl Readers {
-    /// Forgets readers that have finished, or made no progress for [`HISTORY_READER_TIMEOUT`].
-    fn expire(&mut self, now: Instant) {
-        let is_recent = |read_at| now.saturating_duration_since(read_at) < HISTORY_READER_TIMEOUT;
+    /// Forgets readers that have finished, or made no progress for the time `patience`.
+    fn expire(&mut self, now: Instant, patience: Duration) {
+        let is_recent = |read_at| now.saturating_duration_since(read_at) < patience;
         self.bookmarks.retain(|_, marks| {
             marks.retain(|mark| is_recent(mark.read_at));
             !marks.is_empty()
@@ -99,7 +99,7 @@ impl Paging {
         let mut readers = self.readers.lock();
         let id = (request.revision, end.to_vec());
         if more && readers.bookmark_count >= MAX_BOOKMARKS {
-            readers.expire(now);
+            readers.expire(now, HISTORY_READER_TIMEOUT);
         }
         let mut marks = readers.bookmarks.remove(&id).unwrap_or_default();
         let others = readers.bookmark_count - marks.len();
@@ -156,7 +156,7 @@ impl Paging {
                 let read_at = position.read_at.insert(Arc::new(Mutex::new(now)));
                 let mut readers = self.readers.lock();
                 if readers.replies.len() == readers.replies.capacity() {
-                    readers.expire(now);
+                    readers.expire(now, HISTORY_READER_TIMEOUT);
                 }
                 readers
                     .replies
@@ -212,10 +212,10 @@ impl Paging {
     }
 
     /// Returns the oldest revision in use, or `i64::MAX`. Forgets readers that made no progress for
-    /// [`HISTORY_READER_TIMEOUT`].
-    pub(crate) fn oldest(&self, now: Instant) -> i64 {
+    /// the time `patience`.
+    pub(crate) fn oldest(&self, now: Instant, patience: Duration) -> i64 {
         let mut readers = self.readers.lock();
-        readers.expire(now);
+        readers.expire(now, patience);
         let paged = readers.bookmarks.keys().map(|(revision, _)| *revision);
         let replies = readers.replies.iter().map(|(revision, _)| *revision);
         paged.chain(replies).min().unwrap_or(i64::MAX)
@@ -246,13 +246,13 @@ mod tests {
         let now = Instant::now();
         read(&paging, b"a", 0, true, now);
         assert_eq!(
-            paging.oldest(now),
+            paging.oldest(now, HISTORY_READER_TIMEOUT),
             i64::MAX,
             "the newest revision needs no care"
         );
         read(&paging, b"c", 7, true, now);
         read(&paging, b"a", 9, true, now);
-        assert_eq!(paging.oldest(now), 7);
+        assert_eq!(paging.oldest(now, HISTORY_READER_TIMEOUT), 7);
         assert!(paging.continues(&page(b"d", 7)));
         for new in [
             page(b"c", 7),
@@ -267,7 +267,7 @@ mod tests {
         }
         read(&paging, b"d", 7, false, now);
         assert!(!paging.continues(&page(b"e", 7)));
-        assert_eq!(paging.oldest(now), 9);
+        assert_eq!(paging.oldest(now, HISTORY_READER_TIMEOUT), 9);
     }
 
     #[test]
@@ -275,7 +275,10 @@ mod tests {
         let paging = Paging::default();
         let now = Instant::now();
         read(&paging, b"a", 7, true, now);
-        assert_eq!(paging.oldest(now + HISTORY_READER_TIMEOUT), i64::MAX);
+        assert_eq!(
+            paging.oldest(now + HISTORY_READER_TIMEOUT, HISTORY_READER_TIMEOUT),
+            i64::MAX
+        );
         assert!(!paging.continues(&page(b"b", 7)));
     }
 
@@ -287,7 +290,11 @@ mod tests {
         for (key, oldest) in [(b"b", 7), (b"c", 7), (b"c", i64::MAX)] {
             now += HISTORY_READER_TIMEOUT;
             read(&paging, key, 7, true, now);
-            assert_eq!(paging.oldest(now), oldest, "{key:?}");
+            assert_eq!(
+                paging.oldest(now, HISTORY_READER_TIMEOUT),
+                oldest,
+                "{key:?}"
+            );
         }
     }
 
@@ -307,7 +314,7 @@ mod tests {
             assert!(paging.continues(&page(b"b", 7)));
             read(&paging, b"b", 7, true, now);
             read(&paging, b"c", 7, false, now);
-            assert_eq!(paging.oldest(now) == 7, !is_last);
+            assert_eq!(paging.oldest(now, HISTORY_READER_TIMEOUT) == 7, !is_last);
         }
 
         let [first, mut second] = [(); 2].map(|()| {
@@ -319,11 +326,20 @@ mod tests {
             reply
         });
         drop(first);
-        assert_eq!(paging.oldest(now), 7);
-        assert_eq!(paging.oldest(now + HISTORY_READER_TIMEOUT), i64::MAX);
+        assert_eq!(paging.oldest(now, HISTORY_READER_TIMEOUT), 7);
+        assert_eq!(
+            paging.oldest(now + HISTORY_READER_TIMEOUT, HISTORY_READER_TIMEOUT),
+            i64::MAX
+        );
         paging.hold(&mut second, now + HISTORY_READER_TIMEOUT);
-        assert_eq!(paging.oldest(now + HISTORY_READER_TIMEOUT), 7);
+        assert_eq!(
+            paging.oldest(now + HISTORY_READER_TIMEOUT, HISTORY_READER_TIMEOUT),
+            7
+        );
         drop(second);
-        assert_eq!(paging.oldest(now + HISTORY_READER_TIMEOUT), i64::MAX);
+        assert_eq!(
+            paging.oldest(now + HISTORY_READER_TIMEOUT, HISTORY_READER_TIMEOUT),
+            i64::MAX
+        );
     }
 }

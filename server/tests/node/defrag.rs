@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::common::{self, Cluster, PATIENCE};
 use varve_client::{Client, ClientConfig};
-use varve_types::{CompactionRequest, DeleteRangeRequest, PutRequest};
+use varve_types::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 
 const KEYS: usize = 400;
 const MIB: i64 = 1 << 20;
@@ -151,4 +151,25 @@ async fn defrag_returns_immediately_on_the_memory_engine() {
     put(&client, "k", b"v").await;
     client.defragment(&endpoint).await.unwrap();
     assert!(client.get(b"k").await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_abandoned_list_does_not_fail_a_defragmentation() {
+    let cluster = Cluster::start(1, &[]);
+    let endpoint = cluster.members[0].endpoint();
+    let client = patient(&endpoint);
+    put(&client, "a", b"old").await;
+    put(&client, "b", b"old").await;
+    let first_page = RangeRequest {
+        limit: 1,
+        ..RangeRequest::new(b"a", b"z")
+    };
+    assert!(client.range(&first_page).await.unwrap().body.more);
+    put(&client, "b", b"newer").await;
+    let compaction = CompactionRequest {
+        revision: put(&client, "b", b"newest").await,
+        physical: false,
+    };
+    client.compact(&compaction).await.unwrap();
+    client.defragment(&endpoint).await.unwrap();
 }

@@ -13,7 +13,9 @@ use super::Hub;
 use crate::history::paging::Paging;
 use crate::runtime::wakes::Courier;
 use crate::telemetry::audit::AuditLog;
-use crate::tuning::HISTORY_READER_POLL_INTERVAL_MIN;
+use crate::tuning::{
+    DEFRAG_READER_TIMEOUT, HISTORY_READER_POLL_INTERVAL_MIN, HISTORY_READER_TIMEOUT,
+};
 
 /// Passes applied events to the watch hub, and reports which revisions readers still need.
 pub(crate) struct Feed {
@@ -74,13 +76,18 @@ impl Watchers for Feed {
     /// Returns the oldest revision that a reader still needs. Readers only move forward, and new
     /// readers begin at the compacted revision or later. So a cached answer is valid until the next
     /// compaction.
-    fn oldest_needed(&mut self, compacted: i64, now: Instant) -> i64 {
+    fn oldest_needed(&mut self, compacted: i64, now: Instant, is_waiting: bool) -> i64 {
+        let patience = if is_waiting {
+            DEFRAG_READER_TIMEOUT
+        } else {
+            HISTORY_READER_TIMEOUT
+        };
         let is_due = self.next_look.is_none_or(|due| due <= now);
         if is_due || self.last_look.0 != compacted {
             let started = Instant::now();
             // Events have their previous values only while the revision before them is kept.
-            let watched = self.hub.oldest_unread(now).max(1) - 1;
-            let oldest = watched.min(self.paging.oldest(now));
+            let watched = self.hub.oldest_unread(now, patience).max(1) - 1;
+            let oldest = watched.min(self.paging.oldest(now, patience));
             self.last_look = (compacted, oldest);
             // The interval grows with the duration of this scan, so that even with very many
             // watches the scans take at most 1 % of the time.
