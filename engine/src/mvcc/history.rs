@@ -28,6 +28,7 @@ use super::entries::{
 };
 use super::error::{MvccError, Result};
 use super::keys::Revision;
+use super::range::Filter;
 use super::record::VersionRecord;
 use super::{DEAD, LATEST, UNDO_LOG};
 use crate::backend::{Bounds, Direction, Read, TreeId};
@@ -167,6 +168,8 @@ pub(super) struct Walk {
     pub(super) direction: Direction,
     /// If false, the visitor may get only the beginning of each value.
     pub(super) needs_values: bool,
+    /// The same holds for the keys that do not pass this filter.
+    pub(super) filter: Filter,
 }
 
 impl Walk {
@@ -183,13 +186,16 @@ impl Walk {
             let record = decode(LATEST, key, bytes)?;
             visit(key, &record, record.value.len() + unread)
         };
-        if self.needs_values {
+        if self.needs_values && self.filter == Filter::NONE {
             return scan(read, LATEST, bounds, self.direction, &mut |key, bytes| {
                 pass(key, bytes, 0)
             });
         }
         peek_scan(read, LATEST, bounds, self.direction, &mut |key, found| {
-            let found = whole_unless(read, LATEST, key, found, has_fields)?;
+            let mut found = whole_unless(read, LATEST, key, found, has_fields)?;
+            if self.needs_values && self.filter.passes(&decode(LATEST, key, &found.bytes)?) {
+                found = whole_unless(read, LATEST, key, found, |_| false)?;
+            }
             pass(key, &found.bytes, found.length - found.bytes.len())
         })
     }

@@ -265,6 +265,7 @@ impl View {
         let walk = Walk {
             direction,
             needs_values: true,
+            filter: range::Filter::NONE,
         };
         self.noted(range::walk(read, at, range, None, walk, budget, visit).map(drop))
     }

@@ -62,6 +62,7 @@ impl Count {
                 let forward = Walk {
                     direction: Direction::Forward,
                     needs_values: false,
+                    filter: super::Filter::NONE,
                 };
                 let visit = &mut |_: &[u8], _: &VersionRecord<'_>| {
                     *count += 1;

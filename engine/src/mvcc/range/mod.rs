@@ -1,6 +1,7 @@
 //! Range requests: a request is executed in one or more bounded steps.
 
 mod count;
+mod filter;
 mod sort;
 
 use std::cmp::Reverse;
@@ -12,6 +13,7 @@ use varve_types::{
 };
 
 use self::count::Count;
+pub(super) use self::filter::Filter;
 use self::sort::Sorter;
 use super::LATEST;
 use super::budget::StepBudget;
@@ -101,6 +103,7 @@ fn walk_for(request: &RangeRequest<'_>, direction: Direction) -> Walk {
     Walk {
         direction,
         needs_values: holds_values(request),
+        filter: Filter::of(request),
     }
 }
 
@@ -113,42 +116,23 @@ pub(super) fn holds_values(request: &RangeRequest<'_>) -> bool {
 /// Returns whether `request` names one key, which exists and does not pass the revision filters. Reads
 /// no value, because a transaction may repeat such a request at no cost to its budget.
 fn is_filtered_out(read: &dyn Read, at: ReadAt, request: &RangeRequest<'_>) -> Result<bool> {
-    let filters = [
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    ];
-    if filters == [0; 4] || request.count_only || !request.range_end.is_empty() {
+    let filter = Filter::of(request);
+    if filter == Filter::NONE || request.count_only || !request.range_end.is_empty() {
         return Ok(false);
     }
     let mut is_out = false;
     let visit = &mut |_: &[u8], record: &VersionRecord<'_>| {
-        is_out = !passes(request, record);
+        is_out = !filter.passes(record);
         Ok(ControlFlow::Break(()))
     };
     let way = Walk {
         direction: Direction::Forward,
         needs_values: false,
+        filter,
     };
     let budget = &mut StepBudget::unbounded();
     walk(read, at, request.range(), None, way, budget, visit)?;
     Ok(is_out)
-}
-
-/// Returns whether `record` passes the request's revision filters. A bound of 0 means no bound.
-#[inline]
-fn passes(request: &RangeRequest<'_>, record: &VersionRecord<'_>) -> bool {
-    let within =
-        |value, least, most| (least == 0 || least <= value) && (most == 0 || value <= most);
-    let modified = record.modified.main;
-    let created = record.create;
-    within(modified, request.min_mod_revision, request.max_mod_revision)
-        && within(
-            created,
-            request.min_create_revision,
-            request.max_create_revision,
-        )
 }
 
 /// The progress of the response to a range request.
@@ -250,14 +234,15 @@ impl RangeCursor {
                 RangePhase::Collecting(sorter) => {
                     let after = self.after.take();
                     let seen = &mut self.seen;
+                    let mut forward = walk_for(request, Direction::Forward);
+                    sorter.narrow(&mut forward.filter);
                     let visit = &mut |key: &[u8], record: &VersionRecord<'_>| {
                         *seen += 1;
-                        if passes(request, record) {
+                        if forward.filter.passes(record) {
                             sorter.push(key_value(key, record))?;
                         }
                         Ok(ControlFlow::Continue(()))
                     };
-                    let forward = walk_for(request, Direction::Forward);
                     self.after = walk(read, at, range, after.as_deref(), forward, budget, visit)?;
                     if self.after.is_some() {
                         return Ok(None);
@@ -309,10 +294,11 @@ impl RangeCursor {
     ) -> Result<bool> {
         let after = self.after.take();
         let mut broke_at = None;
+        let way = walk_for(request, direction);
         let range = request.range();
         let visit = &mut |key: &[u8], record: &VersionRecord<'_>| {
             self.seen += 1;
-            if !passes(request, record) {
+            if !way.filter.passes(record) {
                 return Ok(ControlFlow::Continue(()));
             }
             if self.left == 0 {
@@ -333,7 +319,6 @@ impl RangeCursor {
             }
             Ok(ControlFlow::Continue(()))
         };
-        let way = walk_for(request, direction);
         let paused_at = walk(read, at, range, after.as_deref(), way, budget, visit)?;
         // A read of a single key is complete after one step, so it saves no position.
         if !matches!(range, KeyRange::One(_)) {
@@ -394,10 +379,11 @@ pub(super) fn size(
     };
     // A sort holds up to twice as many keys as it returns, and they may be the largest of the range.
     let most = max_keys(request.limit).saturating_mul(1 + usize::from(is_sorted));
+    let way = walk_for(request, direction);
     let mut largest = BinaryHeap::new();
     let mut bytes = 0;
     let visit = &mut |key: &[u8], record: &VersionRecord<'_>| {
-        if passes(request, record) {
+        if way.filter.passes(record) {
             let size = held(key, record);
             bytes += size;
             largest.push(Reverse(size));
@@ -409,7 +395,6 @@ pub(super) fn size(
             bytes > max_bytes || !is_sorted && largest.len() == most,
         ))
     };
-    let way = walk_for(request, direction);
     walk(read, at, request.range(), None, way, reads, visit)?;
     Ok(bytes)
 }

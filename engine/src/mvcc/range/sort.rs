@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 
 use varve_types::{ApiError, KeyValue, KeyValueRef, RangeRequest, SortOrder, SortTarget};
 
-use super::max_keys;
+use super::{Filter, max_keys};
 
 /// Maximum bytes of memory for sorting the results of one range request. A request that needs more is
 /// refused.
@@ -28,7 +28,8 @@ pub(super) struct Sorter {
     limit: usize,
     kvs: Vec<KeyValue>,
     bytes: usize,
-    cut: bool,
+    /// The mod and create revisions of the best key that the limit has excluded, if there is one.
+    cut: Option<(i64, i64)>,
     max_bytes: usize,
 }
 
@@ -41,7 +42,7 @@ impl Sorter {
             limit: max_keys(request.limit),
             kvs: Vec::new(),
             bytes: 0,
-            cut: false,
+            cut: None,
             max_bytes: MAX_SORT_BYTES,
         }
     }
@@ -49,6 +50,16 @@ impl Sorter {
     /// Returns how much memory the collected keys take.
     pub(super) fn held_bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Makes `filter` exclude keys that cannot be among the first, so that their values are not read.
+    pub(super) fn narrow(&self, filter: &mut Filter) {
+        let ((least, most), revision) = match (self.target, self.cut) {
+            (SortTarget::Mod, Some((modified, _))) => (&mut filter.modified, modified),
+            (SortTarget::Create, Some((_, created))) => (&mut filter.created, created),
+            _ => return,
+        };
+        *(if self.descend { least } else { most }) = revision;
     }
 
     pub(super) fn push(&mut self, mut kv: KeyValueRef<'_>) -> Result<(), ApiError> {
@@ -75,9 +86,10 @@ impl Sorter {
         let descend = self.descend;
         self.kvs
             .select_nth_unstable_by(self.limit, |a, b| compare(target, descend, a, b));
+        let excluded = &self.kvs[self.limit];
+        self.cut = Some((excluded.mod_revision, excluded.create_revision));
         self.kvs.truncate(self.limit);
         self.bytes = self.kvs.iter().map(|kv| size(&kv.into())).sum();
-        self.cut = true;
     }
 
     /// Returns the first keys in order, and whether the limit cut off others.
@@ -90,7 +102,7 @@ impl Sorter {
         if self.keys_only {
             self.kvs.iter_mut().for_each(|kv| kv.value.clear());
         }
-        (self.kvs, self.cut)
+        (self.kvs, self.cut.is_some())
     }
 }
 
