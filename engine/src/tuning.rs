@@ -323,8 +323,8 @@ pub(crate) const LOAD_CHECKPOINT_BYTES: usize = 64 << 20;
 /// bytes to justify the CPU time.
 pub(crate) const MIN_DELTA_BYTES: usize = 192;
 
-/// Minimum length of a value that is compressed alone with zstd. A shorter one gets LZ4, which is
-/// several times as fast, and saves nearly as much of it.
+/// Minimum length of a value that is compressed alone with zstd, except in a `Kv`. A shorter one gets
+/// LZ4, which is several times as fast, and saves nearly as much of it.
 pub(crate) const MIN_ZSTD_BYTES: usize = 1 << 10;
 
 /// Maximum length of a value that is stored as a delta, and of a base. It is above etcd's limit for a request.

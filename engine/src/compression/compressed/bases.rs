@@ -84,12 +84,24 @@ impl Deref for Base<'_> {
 }
 
 impl Layer {
-    /// Returns the base `id`, which is stored at `place`. Fails if it is missing or damaged.
-    pub(super) fn base<'r>(
+    /// Returns the base `id`, which is stored at `place`, to compute a delta from it. Fails if it is
+    /// missing or damaged.
+    pub(super) fn base_for_update<'r>(
         &self,
         read: &'r (impl Read + ?Sized),
         id: BaseId,
         place: (TreeId, &[u8]),
+    ) -> Result<Base<'r>> {
+        // Decoding LZ4 again takes less time than a cache that misses.
+        self.base(read, id, place, |packed| packed.is_frame)
+    }
+
+    fn base<'r>(
+        &self,
+        read: &'r (impl Read + ?Sized),
+        id: BaseId,
+        place: (TreeId, &[u8]),
+        is_worth_caching: fn(&Packed<'_>) -> bool,
     ) -> Result<Base<'r>> {
         if let Some(base) = self.cache.get(id) {
             return Ok(Base::Unpacked(base));
@@ -104,7 +116,9 @@ impl Layer {
             return Ok(Base::Stored(stored));
         };
         let unpacked = match form::parse(encoded, |_| ()) {
-            Some(Body::Packed(packed)) if packed.id == id => self.unpack(&packed),
+            Some(Body::Packed(packed)) if packed.id == id => {
+                self.unpack(&packed, is_worth_caching(&packed))
+            }
             _ => None,
         };
         let unpacked = unpacked.ok_or_else(|| noted(invalid(id)))?;
@@ -117,7 +131,7 @@ impl Layer {
         read: &'r (impl Read + ?Sized),
         id: BaseId,
     ) -> Result<Base<'r>> {
-        self.base(read, id, (OWN_TREE, &key_of(id)))
+        self.base(read, id, (OWN_TREE, &key_of(id)), |_| true)
     }
 
     /// Appends a packed value. Returns `None` if it is invalid.
@@ -125,17 +139,21 @@ impl Layer {
         if packed.id == NO_BASE {
             return packed.unpack(out);
         }
-        let value = self.cache.get(packed.id).or_else(|| self.unpack(packed))?;
+        let value = self
+            .cache
+            .get(packed.id)
+            .or_else(|| self.unpack(packed, true))?;
         out.extend_from_slice(&value);
         (value.len() == packed.length).then_some(())
     }
 
-    /// Decompresses a value, and caches it.
-    fn unpack(&self, packed: &Packed<'_>) -> Option<Bytes> {
+    fn unpack(&self, packed: &Packed<'_>, is_cached: bool) -> Option<Bytes> {
         let mut value = Vec::new();
         packed.unpack(&mut value)?;
         let value = Bytes::from(value);
-        self.cache.insert(packed.id, value.clone());
+        if is_cached {
+            self.cache.insert(packed.id, value.clone());
+        }
         Some(value)
     }
 }

@@ -19,7 +19,6 @@ use super::bases::BaseId;
 use super::shared_bases::SharedDelta;
 use super::{MAX_PLAIN_BYTES, MAX_RATIO, MIN_PLAIN_BYTES};
 use crate::compression::{delta, frame};
-use crate::tuning::MIN_ZSTD_BYTES;
 use crate::varint;
 
 const LZ4: u8 = 128;
@@ -176,18 +175,16 @@ pub(super) fn unpack_lz4(block: &[u8], length: usize, out: &mut Vec<u8>) -> Opti
 }
 
 /// Returns `prefix` followed by the packed form of `value`, or `None` if it compresses too little.
-/// `known` is a zstd frame of `value`, if the caller has one.
+/// Uses LZ4, unless the caller has a zstd `frame` of `value`.
 pub(super) fn pack(
     prefix: &[u8],
     value: &[u8],
     id: BaseId,
-    known: Option<&[u8]>,
+    frame: Option<&[u8]>,
 ) -> Option<Vec<u8>> {
     let length = value.len();
-    let made = (known.is_none() && length >= MIN_ZSTD_BYTES).then(|| frame::pack(value));
     // LZ4 cannot exceed the ratio.
-    let frame = (known.or(made.as_ref().and_then(Option::as_deref)))
-        .filter(|frame| length <= frame.len() * MAX_RATIO);
+    let frame = frame.filter(|frame| length <= frame.len() * MAX_RATIO);
     let mut out = prefix.to_vec();
     out.push(frame.map_or(PACKED_BLOCK, |_| PACKED_FRAME));
     varint::put(&mut out, length as u64);

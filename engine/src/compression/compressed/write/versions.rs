@@ -10,9 +10,10 @@ use crate::compression::compressed::bases::{self, BaseId, NO_BASE};
 use crate::compression::compressed::form::{self, Body, Delta, ESCAPED};
 use crate::compression::compressed::read::Shape;
 use crate::compression::compressed::{MAX_PLAIN_BYTES, MAX_RATIO, Method, OWN_TREE};
-use crate::compression::{delta, looks_random};
+use crate::compression::{delta, frame, looks_random};
 use crate::tuning::{
-    DELTA_PERCENT, DELTA_SLACK_BYTES, MAX_BASE_BYTES, MIN_DELTA_BYTES, SOLE_DELTA_PERCENT,
+    DELTA_PERCENT, DELTA_SLACK_BYTES, MAX_BASE_BYTES, MIN_DELTA_BYTES, MIN_ZSTD_BYTES,
+    SOLE_DELTA_PERCENT,
 };
 
 /// A base serves a value only if it is at most this many times as long. The value may become the
@@ -234,7 +235,9 @@ impl CompressedBatch<'_> {
             let place = Some(offer.place).filter(|_| offer.needs_promotion);
             let place = place.unwrap_or((OWN_TREE, &base_key));
             // An unreadable base must not fail the put.
-            let base = layer.base(&*self.store.inner, offer.id, place).ok()?;
+            let base = layer
+                .base_for_update(&*self.store.inner, offer.id, place)
+                .ok()?;
             delta::diff(&base, body, literal, limit)
         })?;
         let delta = Delta {
@@ -350,12 +353,16 @@ impl CompressedBatch<'_> {
         // A finding of damage must raise the bound before this value gets its id.
         self.first_trusted_id();
         let id = if has_id { self.new_base_id() } else { NO_BASE };
-        let stored = form::pack(&self.before_body(new)?, body, id, frame)?;
+        // A `Kv` has no hurried mode, and decodes a base for most updates. So it needs the faster codec.
+        let is_kv = self.store.codec().tag.is_some();
+        let needs_frame = frame.is_none() && !is_kv && body.len() >= MIN_ZSTD_BYTES;
+        let made = needs_frame.then(|| frame::pack(body)).flatten();
+        let stored = form::pack(&self.before_body(new)?, body, id, frame.or(made.as_deref()))?;
         let layer = &self.engine.layer;
         layer.counters.packed_values.fetch_add(1, Relaxed);
         (layer.counters.adopted_frames).fetch_add(frame.is_some().into(), Relaxed);
         self.note_id(id);
-        if has_id && !self.is_hurried {
+        if has_id && !self.is_hurried && !is_kv {
             layer.cache.insert(id, body.to_vec().into());
         }
         Some(stored)
