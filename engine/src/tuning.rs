@@ -325,7 +325,7 @@ pub(crate) const MIN_DELTA_BYTES: usize = 192;
 
 /// Minimum length of a value that is compressed alone with zstd, except in a `Kv`. A shorter one gets
 /// LZ4, which is several times as fast, and saves nearly as much of it.
-pub(crate) const MIN_ZSTD_BYTES: usize = 1 << 10;
+pub(crate) const MIN_ZSTD_BYTES: usize = 4 << 10;
 
 /// Maximum length of a value that is stored as a delta, and of a base. It is above etcd's limit for a request.
 pub(crate) const MAX_BASE_BYTES: usize = 2 << 20;

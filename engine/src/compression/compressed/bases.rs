@@ -8,6 +8,9 @@
 //! A version becomes a base when its successor is stored as a delta from it. Its bytes stay where
 //! they are, and only their position moves. The heads of a packed version are no part of the base.
 //!
+//! An LZ4 block is cached only to read a delta from it. Otherwise, decoding it again takes less time than
+//! a cache that often misses.
+//!
 //! Invariant: a base never changes, and an open store never reuses an id. So a cached value is valid
 //! for all states of the store.
 
@@ -92,7 +95,6 @@ impl Layer {
         id: BaseId,
         place: (TreeId, &[u8]),
     ) -> Result<Base<'r>> {
-        // Decoding LZ4 again takes less time than a cache that misses.
         self.base(read, id, place, |packed| packed.is_frame)
     }
 
@@ -136,7 +138,7 @@ impl Layer {
 
     /// Appends a packed value. Returns `None` if it is invalid.
     pub(super) fn append_packed(&self, packed: &Packed<'_>, out: &mut Vec<u8>) -> Option<()> {
-        if packed.id == NO_BASE {
+        if packed.id == NO_BASE || !packed.is_frame {
             return packed.unpack(out);
         }
         let value = self

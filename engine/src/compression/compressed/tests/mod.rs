@@ -327,8 +327,9 @@ fn compressed_values_delta_bases_and_the_counters_of_bases_encode_to_their_golde
     let bench = Bench::new(Method::Delta);
     bench.put(b"key", &[7; 2000]);
     let base = bench.stored(NEWEST, b"key");
-    assert_eq!(base[..4], [133, 0xd0, 0x0f, 1], "form, length and id");
-    assert_eq!(zstd::decode_all(&base[4..]).unwrap(), [7; 2000]);
+    assert_eq!(base[..4], [132, 0xd0, 0x0f, 1], "form, length and id");
+    let block = lz4_flex::block::decompress(&base[4..], 2000);
+    assert_eq!(block.unwrap(), [7; 2000]);
     bench.update(b"key", &[7; 2000], b"former");
     assert_eq!(bench.stored(OWN_TREE, b"f\0\0\0\0\0\0\0\x01"), base);
     let fields = [0xd0, 0x0f, 1, 0xd0, 0x0f];
@@ -342,11 +343,11 @@ fn compressed_values_delta_bases_and_the_counters_of_bases_encode_to_their_golde
     let ledger = [ledger, vec![1]].concat();
     assert_eq!(bench.stored(OWN_TREE, b"compressed values"), ledger);
 
-    bench.put(b"short", &[7; 500]);
-    let stored = bench.stored(NEWEST, b"short");
-    assert_eq!(stored[..4], [132, 0xf4, 0x03, 2]);
-    let block = lz4_flex::block::decompress(&stored[4..], 500);
-    assert_eq!(block.unwrap(), [7; 500]);
+    let long = noise(5000, 16, 1);
+    bench.put(b"long", &long);
+    let stored = bench.stored(NEWEST, b"long");
+    assert_eq!(stored[..4], [133, 0x88, 0x27, 2]);
+    assert_eq!(zstd::decode_all(&stored[4..]).unwrap(), long);
 }
 
 #[test]

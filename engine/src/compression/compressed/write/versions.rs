@@ -362,7 +362,7 @@ impl CompressedBatch<'_> {
         layer.counters.packed_values.fetch_add(1, Relaxed);
         (layer.counters.adopted_frames).fetch_add(frame.is_some().into(), Relaxed);
         self.note_id(id);
-        if has_id && !self.is_hurried && !is_kv {
+        if has_id && !self.is_hurried && (frame.is_some() || made.is_some()) {
             layer.cache.insert(id, body.to_vec().into());
         }
         Some(stored)
