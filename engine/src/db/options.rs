@@ -16,8 +16,7 @@ pub struct Options {
     /// its data only in the log, which therefore grows without end, and is replayed completely at each open.
     ///
     /// `btree:deltas=true` compresses each value, and stores an update as its difference from an
-    /// earlier version.
-    /// Deleting a range then scans it.
+    /// earlier version. Deleting a range then scans it.
     pub engine: String,
     /// The options of the storage engine. Compression concerns only new values, and may differ at
     /// each open. Once a store has LZ4 values, the sums of a range

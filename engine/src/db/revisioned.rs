@@ -86,10 +86,6 @@ impl Db {
     /// memory. That takes as much memory as the pages that change. All writes fail with
     /// [`DbError::ReadOnly`].
     ///
-    /// This also opens a store whose log cannot be applied because a page is damaged. Reads then
-    /// fail for the keys that the unapplied part of the log writes, and so does [`Db::check`]. The
-    /// store reports the last revision before those writes.
-    ///
     /// # Errors
     /// Returns the errors of [`Db::open`]. Also fails if there is no store, and with
     /// [`DbError::Io`] for other engines than `btree` and `memory`.

@@ -3,8 +3,9 @@
 //! Each checkpoint writes one of the pages 0 and 1, and then the same state to the other. The valid
 //! page with the higher sequence number is the current one. All fields lie in the first 512 bytes:
 //! a sector, which disks write completely or not at all. Each checkpoint writes format
-//! version 5. Version 4 lacks the checksums of entries, and version 3 also lacks counts. Version 2 is version 3 without value segments. A file of version 2 may have a second such sector in the older page, which is
-//! ignored.
+//! version 5. Version 4 lacks the checksums of entries, and version 3 also lacks counts. Version 2 is
+//! version 3 without value segments. A file of version 2 may have a second such sector in the older page,
+//! which is ignored.
 //!
 //! | offset | bytes | field |
 //! |---|---|---|

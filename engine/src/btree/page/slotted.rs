@@ -3,7 +3,8 @@
 //! The header is followed by the prefix that all keys of the page share, then by the slots in
 //! key order. Cells fill the page from its end down, in any order. A cell is `payload length
 //! u16, key suffix, payload`. The top bit of the length says that the payload refers to a
-//! value outside the leaf. The next bit says that the payload ends with a checksum (`entry.rs`). The first child of a branch has no key, because it covers everything below the
+//! value outside the leaf. The next bit says that the payload ends with a checksum (`entry.rs`). The first
+//! child of a branch has no key, because it covers everything below the
 //! second child's separator: see [`TreePage::first_key`].
 //!
 //! Invariant: a change leaves zeroes in place of the bytes that it removes.

@@ -1,4 +1,5 @@
-//! The trailer that format versions 3 and 4 gave a full value segment: checksums with which a reader verifies single pages.
+//! The trailer that format versions 3 and 4 gave a full value segment: checksums with which a reader
+//! verifies single pages.
 //!
 //! The trailer directly follows the content. Word *i* is the crc32c of the content up to the end of
 //! page *i*, so the last word is the checksum in the table. That ties a trailer to its content. A
