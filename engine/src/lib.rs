@@ -11,9 +11,9 @@
 //!
 //!     let transaction = kv.begin_write()?;
 //!     let mut born = transaction.open_table("born")?;
-//!     born.put(b"ada", b"1815")?;
-//!     born.put(b"grace", b"1906")?;
-//!     assert_eq!(born.get(b"ada")?.unwrap(), b"1815");
+//!     born.put("ada", "1815")?;
+//!     born.put("grace", "1906")?;
+//!     assert_eq!(born.get("ada")?.unwrap(), b"1815");
 //!     transaction.commit()?; // durable from here on
 //!
 //!     for entry in kv.snapshot()?.open_table("born")?.iter() {

@@ -58,7 +58,9 @@ impl WriteBatch {
     /// # Errors
     /// [`DbError::Api`] if the key is empty or has more than 1,920 bytes, and
     /// [`DbError::BatchTooLarge`] if the batch would exceed 4 MiB. The batch is then unchanged.
-    pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+    pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        let key = key.as_ref();
+        let value = value.as_ref();
         check_key(key)?;
         self.push(&Command::Put(PutRequest::new(key, value)))
     }
@@ -67,7 +69,8 @@ impl WriteBatch {
     ///
     /// # Errors
     /// Returns the errors of [`WriteBatch::put`].
-    pub fn delete(&mut self, key: &[u8]) -> Result<()> {
+    pub fn delete(&mut self, key: impl AsRef<[u8]>) -> Result<()> {
+        let key = key.as_ref();
         check_key(key)?;
         self.push(&Command::DeleteRange(DeleteRangeRequest::key(key)))
     }
@@ -94,7 +97,14 @@ impl WriteBatch {
     /// # Errors
     /// Returns the errors of [`WriteBatch::put`], and [`DbError::NameTooLong`]. The table's name counts
     /// towards the length of the key, with [`DbError::Backend`].
-    pub fn put_in(&mut self, table: &str, key: &[u8], value: &[u8]) -> Result<()> {
+    pub fn put_in(
+        &mut self,
+        table: &str,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<()> {
+        let key = key.as_ref();
+        let value = value.as_ref();
         let prefix = Prefix::of(table)?;
         prefix.check(key)?;
         let key = prefix.key(key);
@@ -105,7 +115,8 @@ impl WriteBatch {
     ///
     /// # Errors
     /// Returns the errors of [`WriteBatch::put_in`].
-    pub fn delete_in(&mut self, table: &str, key: &[u8]) -> Result<()> {
+    pub fn delete_in(&mut self, table: &str, key: impl AsRef<[u8]>) -> Result<()> {
+        let key = key.as_ref();
         let prefix = Prefix::of(table)?;
         prefix.check(key)?;
         let key = prefix.key(key);

@@ -19,7 +19,7 @@ use crate::backend::successor;
 /// # let dir = tempfile::tempdir()?;
 /// let kv = Kv::open(dir.path(), Options::default())?;
 /// for key in ["group/staff", "user/ada", "user/grace"] {
-///     kv.put(key.as_bytes(), b"")?;
+///     kv.put(key, "")?;
 /// }
 /// assert_eq!(kv.range("group".."user/b")?.count(), 2);
 /// assert_eq!(kv.range(..="user/grace")?.count(), 3);

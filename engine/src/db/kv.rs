@@ -127,14 +127,16 @@ impl Kv {
     /// # use varve_engine::db::*;
     /// # let dir = tempfile::tempdir()?;
     /// # let kv = Kv::open(&dir, Options::default())?;
-    /// kv.put(b"name", b"Varve")?;
-    /// assert_eq!(kv.get(b"name")?.unwrap(), b"Varve");
+    /// kv.put("name", "Varve")?;
+    /// assert_eq!(kv.get("name")?.unwrap(), b"Varve");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
     /// # Errors
     /// Returns the errors of [`Table::put`](super::Table::put) and [`Transaction::commit`].
-    pub fn put(&self, key: &[u8], value: &[u8]) -> Result<()> {
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        let key = key.as_ref();
+        let value = value.as_ref();
         if check_value(key, value).is_err() {
             let transaction = self.begin_write()?;
             transaction.open_table("")?.put(key, value)?;
@@ -150,7 +152,8 @@ impl Kv {
     /// # Errors
     /// Returns the errors of [`WriteBatch::delete`], and those [of
     /// writes](super::DbError#errors-of-writes).
-    pub fn delete(&self, key: &[u8]) -> Result<()> {
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
+        let key = key.as_ref();
         let mut batch = WriteBatch::new();
         batch.delete(key)?;
         self.write(&batch)
@@ -227,7 +230,8 @@ impl Kv {
     ///
     /// # Errors
     /// Those [of reads](super::DbError#errors-of-reads).
-    pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
+        let key = key.as_ref();
         Ok(self.snapshot()?.get(key)?.map(Cow::into_owned))
     }
 
@@ -409,7 +413,8 @@ impl KvSnapshot {
     ///
     /// # Errors
     /// Those [of reads](super::DbError#errors-of-reads).
-    pub fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Cow<'_, [u8]>>> {
+        let key = key.as_ref();
         Ok(self.state.get(self.prefix.tree(), &self.prefix.key(key))?)
     }
 

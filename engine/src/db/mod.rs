@@ -28,7 +28,7 @@
 //! // A batch needs one write and one sync, and becomes visible as a whole.
 //! let mut batch = WriteBatch::new();
 //! for number in 0..1000 {
-//!     batch.put(format!("key/{number:04}").as_bytes(), b"value")?;
+//!     batch.put(format!("key/{number:04}"), "value")?;
 //! }
 //! db.write(&batch)?;
 //!

@@ -125,15 +125,17 @@ impl Db {
     /// # use varve_engine::db::*;
     /// # let dir = tempfile::tempdir()?;
     /// # let db = Db::open(&dir, Options::default())?;
-    /// let revision = db.put(b"name", b"Varve")?;
-    /// assert_eq!(db.get(b"name")?.unwrap().mod_revision, revision);
+    /// let revision = db.put("name", "Varve")?;
+    /// assert_eq!(db.get("name")?.unwrap().mod_revision, revision);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
     /// # Errors
     /// Returns the errors of [`WriteBatch::put`], and those [of
     /// writes](super::DbError#errors-of-writes).
-    pub fn put(&self, key: &[u8], value: &[u8]) -> Result<i64> {
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64> {
+        let key = key.as_ref();
+        let value = value.as_ref();
         let mut batch = WriteBatch::new();
         batch.put(key, value)?;
         self.write(&batch)
@@ -144,7 +146,8 @@ impl Db {
     /// # Errors
     /// [`DbError::Api`] if the key is empty, and those
     /// [of writes](super::DbError#errors-of-writes).
-    pub fn delete(&self, key: &[u8]) -> Result<bool> {
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool> {
+        let key = key.as_ref();
         Ok(self.delete_range(KeyRange::One(key))?.deleted > 0)
     }
 
@@ -254,7 +257,8 @@ impl Db {
     ///
     /// # Errors
     /// Those [of reads](super::DbError#errors-of-reads).
-    pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>> {
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>> {
+        let key = key.as_ref();
         Ok(self.view().get(key, |kv: KeyValueRef<'_>| kv.to_owned())?)
     }
 
@@ -273,7 +277,8 @@ impl Db {
     /// # Errors
     /// [`DbError::Api`] with `Compacted` or `FutureRevision`, and those
     /// [of reads](super::DbError#errors-of-reads).
-    pub fn get_at(&self, key: &[u8], revision: i64) -> Result<Option<KeyValue>> {
+    pub fn get_at(&self, key: impl AsRef<[u8]>, revision: i64) -> Result<Option<KeyValue>> {
+        let key = key.as_ref();
         Ok(self.view().get_at(key, revision, |kv| kv.to_owned())?)
     }
 

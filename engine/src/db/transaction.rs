@@ -238,7 +238,8 @@ impl Table<'_> {
     ///
     /// # Errors
     /// Those [of reads](DbError#errors-of-reads).
-    pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
+        let key = key.as_ref();
         let value = self.batch.get(self.prefix.tree(), &self.prefix.key(key))?;
         Ok(value.map(Cow::into_owned))
     }
@@ -295,7 +296,9 @@ impl Table<'_> {
     /// [`Api`](DbError::Api) if the key is empty. [`Backend`](DbError::Backend) if it
     /// has more than 1,920 bytes together with the table's name, or if the value is too long for
     /// the engine. The transaction is unchanged then. Also those of [`Table::delete`].
-    pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+    pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        let key = key.as_ref();
+        let value = value.as_ref();
         self.prefix.check(key)?;
         let tree = self.prefix.tree();
         let key = &*self.prefix.key(key);
@@ -313,7 +316,8 @@ impl Table<'_> {
     /// # Errors
     /// [`Backend`](DbError::Backend) if the disk is full or fails, or if a page is damaged.
     /// Drop the transaction then.
-    pub fn delete(&mut self, key: &[u8]) -> Result<bool> {
+    pub fn delete(&mut self, key: impl AsRef<[u8]>) -> Result<bool> {
+        let key = key.as_ref();
         let tree = self.prefix.tree();
         let key = &*self.prefix.key(key);
         let existed = self.change(|batch| batch.delete(tree, key))?;
