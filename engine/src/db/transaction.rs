@@ -90,6 +90,28 @@ impl<'k> Transaction<'k> {
         })
     }
 
+    /// Removes the table `name` with all its keys, and returns whether it had any.
+    ///
+    /// ```
+    /// # use varve_engine::db::*;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let kv = Kv::open(&dir, Options::default())?;
+    /// let transaction = kv.begin_write()?;
+    /// transaction.open_table("old")?.put("key", "value")?;
+    /// transaction.open_table("older")?.put("key", "value")?;
+    /// assert!(transaction.delete_table("old")?);
+    /// assert!(!transaction.delete_table("old")?);
+    /// transaction.commit()?;
+    /// assert_eq!(kv.snapshot()?.list_tables()?, ["older"]);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Returns the errors of [`Transaction::open_table`] and [`Table::delete`].
+    pub fn delete_table(&self, name: &str) -> Result<bool> {
+        Ok(self.open_table(name)?.delete_range(..)? > 0)
+    }
+
     /// Makes all changes durable and visible together.
     ///
     /// # Errors
@@ -327,7 +349,7 @@ impl Table<'_> {
         Ok(existed)
     }
 
-    /// Removes the keys of `range`, and returns their number. The range `..` removes the table.
+    /// Removes the keys of `range`, and returns their number.
     ///
     /// # Errors
     /// Returns the errors of [`Table::delete`].
