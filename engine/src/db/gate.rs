@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crossbeam::channel::Sender;
 
@@ -58,7 +58,8 @@ struct Bounds {
 pub(super) struct Gate<T> {
     pub(super) turns: Turns,
     flow: Mutex<Flow<T>>,
-    /// Notified when writers under backpressure may be able to continue, and when the store stops.
+    /// Notified when writers under backpressure may be able to continue, when a batch is applied, and
+    /// when the store stops.
     room: Condvar,
     backend: Arc<dyn Backend>,
     log: Arc<WalStats>,
@@ -292,6 +293,27 @@ impl<T> Gate<T> {
             (flow, _) = waited.unwrap_or_else(PoisonError::into_inner);
         }
         true
+    }
+
+    /// Waits until a batch has made `is_done` true, or until `deadline`. Fails if no batch can come.
+    pub(super) fn await_batch(
+        &self,
+        deadline: Option<Instant>,
+        is_done: impl Fn() -> bool,
+    ) -> Result<()> {
+        let mut flow = lock(&self.flow);
+        while !is_done() {
+            self.check(&flow)?;
+            flow = match deadline.map(|it| it.saturating_duration_since(threads::now())) {
+                None => self.room.wait(flow).unwrap_or_else(PoisonError::into_inner),
+                Some(Duration::ZERO) => break,
+                Some(left) => {
+                    let waited = self.room.wait_timeout(flow, left);
+                    waited.unwrap_or_else(PoisonError::into_inner).0
+                }
+            };
+        }
+        Ok(())
     }
 
     /// Notes that the next batch waits for space in the store.

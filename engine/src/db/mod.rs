@@ -1,6 +1,6 @@
 //! Embedded databases: the storage engine for one process, without Raft.
 //!
-//! - [`Db`] is a key-value store with revisions, like a node's.
+//! - [`Db`] is a key-value store with revisions, like a node's. A [`Watch`] waits for its changes.
 //! - [`Kv`] is an ordered map without revisions. It has named tables, and a [`Transaction`]
 //!   that reads its own writes.
 //! - A [`WriteBatch`] holds changes that become durable and visible together.
@@ -127,6 +127,7 @@ mod transaction;
 mod turn;
 mod unsynced;
 mod upkeep;
+mod watch;
 
 pub use batch::WriteBatch;
 pub use entries::Entries;
@@ -138,6 +139,7 @@ pub use options::Options;
 pub use pending::Pending;
 pub use revisioned::{Db, Written};
 pub use transaction::{Table, Transaction};
+pub use watch::Watch;
 
 // The types of hidden modules that the methods and options above take or return.
 #[doc(inline)]

@@ -14,6 +14,7 @@ use super::batch::{WriteBatch, decode, ends, raw_commands};
 use super::batch_store::{BatchStore, Logged, Room, applied};
 use super::directory::Access;
 use super::error::{DbError, Result};
+use super::gate::Gate;
 use super::identity;
 use super::iter::Iter;
 use super::keys::Keys;
@@ -21,6 +22,7 @@ use super::open_store::{self, OpenStore};
 use super::options::Options;
 use super::pending::Pending;
 use super::table::NAMED;
+use super::watch::Watch;
 use crate::backend::{
     Backend, Damage, Direction, Lookahead, ScrubStats, Stats, Upkeep, ValueStats,
 };
@@ -317,6 +319,36 @@ impl Db {
         Iter::new(self.view(), &range.into(), revision, Direction::Backward)
     }
 
+    /// Returns the changes of `range` from `revision` on, and then waits for new ones. With revision 0,
+    /// it begins at the next change. A change is durable when the watch returns it.
+    ///
+    /// ```
+    /// # use varve_engine::db::*;
+    /// # use std::time::Duration;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = Db::open(&dir, Options::default())?;
+    /// let mut jobs = db.watch(Keys::prefix("job/"), 0);
+    /// let change = std::thread::scope(|threads| {
+    ///     threads.spawn(|| db.put("job/1", "open"));
+    ///     jobs.next()
+    /// });
+    /// assert_eq!(change.unwrap()?.kv.value, b"open");
+    /// assert!(jobs.next_within(Duration::from_millis(1))?.is_none());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The watch yields [`DbError::Api`] with `Compacted` if a compaction has passed the revisions that it
+    /// has read, and those [of reads](super::DbError#errors-of-reads). After the last change of a store that
+    /// takes no writes, it yields [`DbError::ReadOnly`] or [`DbError::Stopped`].
+    pub fn watch(&self, range: impl Into<Keys>, revision: i64) -> Watch<'_> {
+        let revision = match revision {
+            ..=0 => self.revision() + 1,
+            _ => revision,
+        };
+        Watch::new(self, range.into(), revision)
+    }
+
     /// Returns the revision of the last change.
     pub fn revision(&self) -> i64 {
         self.view().revision()
@@ -362,6 +394,10 @@ impl Db {
         let state = backend.snapshot()?;
         backend.check()?; // The copy's new checksums would hide any damage.
         backup::of_state(&*state, to.as_ref(), &self.options, identity::DB)
+    }
+
+    pub(super) fn gate(&self) -> &Gate<Written> {
+        self.store.gate()
     }
 
     pub(super) fn backend(&self) -> &Arc<dyn Backend> {

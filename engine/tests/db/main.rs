@@ -33,6 +33,7 @@ mod reopen;
 mod slow;
 mod transactions;
 mod unsynced;
+mod watches;
 mod writers;
 
 fn dir() -> &'static Path {
