@@ -15,7 +15,7 @@ use super::options::Options;
 use super::recovery::{needs_new_format, with_compression};
 use super::table::{NAMED, Span, UNNAMED};
 use crate::backend::{Applied, Backend, MAX_TREES, PackedEntries, Snapshot, TreeId};
-use crate::compression::compressed::{self, Method};
+use crate::compression::compressed::{self, Compression};
 use crate::disk::psync::PsyncDisk;
 use crate::engines::{self, memory};
 use crate::mvcc::check_not_lost;
@@ -87,7 +87,7 @@ fn fill(
     let name = engines::registry::named(&options.engine)?;
     let copy = engines::open_uncompressed(name, &*disk, &store_path(dir, name), &options.backend)?;
     let mut tag = None;
-    if identity == identity::KV && options.method()? != Method::Plain {
+    if identity == identity::KV && options.compression()? != Compression::None {
         tag = Some(compressed::create_tag(&*copy)?);
     }
     let copy = with_compression(copy, options, identity, tag)?;

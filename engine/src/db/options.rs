@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::backend;
-use crate::compression::compressed::Method;
+use crate::compression::compressed::Compression;
 use crate::engines;
 use crate::mvcc::Limits;
 use crate::wal::WalConfig;
@@ -48,8 +48,8 @@ pub struct Options {
 
 impl Options {
     /// Returns how new values are stored. Fails if the engine's setting for that is invalid.
-    pub(super) fn method(&self) -> backend::Result<Method> {
-        Method::of(&self.engine, self.backend.compression)
+    pub(super) fn compression(&self) -> backend::Result<Compression> {
+        self.backend.compression.for_engine(&self.engine)
     }
 }
 

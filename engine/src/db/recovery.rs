@@ -28,7 +28,7 @@ use super::options::Options;
 use super::second_pass::SecondPass;
 use super::tag;
 use crate::backend::Backend;
-use crate::compression::compressed::{self, Method, Tag};
+use crate::compression::compressed::{self, Compression, Tag};
 use crate::disk::Disk;
 use crate::wal::{Case, Identity, Lsn, Wal, WalError, inspect};
 
@@ -134,7 +134,7 @@ fn kv_tag(backend: &dyn Backend, directory: &Directory, options: &Options) -> Re
         }
         tag => tag?,
     };
-    let is_wanted = options.method()? != Method::Plain;
+    let is_wanted = options.compression()? != Compression::None;
     if tag.is_some() || !is_wanted || directory.disk.is_frozen() {
         return Ok(tag);
     }
@@ -183,7 +183,7 @@ pub(super) fn needs_new_format(
     tag: Option<Tag>,
 ) -> Result<bool> {
     let has_deltas = compressed::has_had_bases(&*backend.snapshot()?)?;
-    Ok(tag.is_some() || has_deltas || options.method()? == Method::Delta)
+    Ok(tag.is_some() || has_deltas || options.compression()?.has_deltas())
 }
 
 /// Wraps `backend` in the compression layer, if the store needs that. `tag` marks the compressed
@@ -197,7 +197,7 @@ pub(super) fn with_compression(
     if identity == identity::KV && tag.is_none() {
         return Ok(backend);
     }
-    Ok(compressed::wrap_as(backend, options.method()?, tag)?)
+    Ok(compressed::wrap_as(backend, options.compression()?, tag)?)
 }
 
 /// Fails if the log belongs to another kind of store.

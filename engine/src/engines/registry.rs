@@ -9,7 +9,7 @@ use super::memory::{self, Memory};
 use super::{Database, Wrapped};
 use crate::backend::{Backend, BackendError, Result, Settings};
 use crate::btree::{self, Btree};
-use crate::compression::compressed::{self, Compression, Method};
+use crate::compression::compressed::{self, Compression};
 use crate::disk::Disk;
 use crate::sync::lock;
 
@@ -203,7 +203,7 @@ fn loaded(name: &str) -> Option<Library> {
 pub struct Options {
     /// Options of the B+tree.
     pub btree: btree::Options,
-    /// How new long values are stored. The setting [`compressed::DELTAS`] takes precedence over
+    /// How new values are stored. The setting `deltas` of the B+tree takes precedence over
     /// this option. Values in any form are always readable.
     pub compression: Compression,
 }
@@ -236,8 +236,8 @@ pub fn open_store(
     path: &Path,
     options: &Options,
 ) -> Result<Arc<dyn Backend>> {
-    let method = Method::of(name, options.compression)?;
-    compressed::wrap_as(open_uncompressed(name, disk, path, options)?, method, None)
+    let compression = options.compression.for_engine(name)?;
+    compressed::wrap(open_uncompressed(name, disk, path, options)?, compression)
 }
 
 /// Opens a store like [`open_store`], but leaves [`compressed::wrap`] to the caller.

@@ -35,12 +35,7 @@ struct Member {
 
 impl Member {
     /// Creates a member. If `compression` is `None`, the member stores values as deltas.
-    fn new(
-        engine: &str,
-        compression: Option<Compression>,
-        is_slow: bool,
-        limits: CommandLimits,
-    ) -> Self {
+    fn new(engine: &str, compression: Compression, is_slow: bool, limits: CommandLimits) -> Self {
         let disk = SimDisk::new();
         let dir = tempfile::tempdir().unwrap();
         disk.create_dir(dir.path()).unwrap();
@@ -49,10 +44,7 @@ impl Member {
             ..registry::Options::default()
         };
         let backend = registry::open(engine, &disk, dir.path(), &options).unwrap();
-        let backend = match compression {
-            Some(compression) => compressed::wrap(backend, compression),
-            None => compressed::wrap_with_deltas(backend),
-        };
+        let backend = compressed::wrap(backend, compression);
         let mut store = Store::open(backend.unwrap()).unwrap();
         store.limit_commands(limits);
         store.limit_deletions(DeletionLimits {
@@ -89,19 +81,9 @@ fn members(limits: CommandLimits) -> Vec<Member> {
     let mut members = Vec::new();
     for (number, engine) in registry::names().into_iter().enumerate() {
         let is_slow = number % 2 == 1;
-        members.push(Member::new(
-            engine,
-            Some(Compression::None),
-            is_slow,
-            limits,
-        ));
-        members.push(Member::new(
-            engine,
-            Some(Compression::Lz4),
-            !is_slow,
-            limits,
-        ));
-        members.push(Member::new(engine, None, is_slow, limits));
+        members.push(Member::new(engine, Compression::None, is_slow, limits));
+        members.push(Member::new(engine, Compression::Lz4, !is_slow, limits));
+        members.push(Member::new(engine, Compression::Dense, is_slow, limits));
     }
     members
 }
@@ -128,12 +110,7 @@ fn run(
 ) -> Result<(), TestCaseError> {
     let mut members = members(limits);
     members.iter_mut().for_each(|it| it.version = version);
-    let mut unlimited = Member::new(
-        "memory",
-        Some(Compression::None),
-        false,
-        CommandLimits::default(),
-    );
+    let mut unlimited = Member::new("memory", Compression::None, false, CommandLimits::default());
     let mut apply = |members: &mut [Member], command: &Command<'_>, upkeep| {
         let first = members[0].apply(command, upkeep);
         // Either a reply is complete, or its command is rejected and has no effect.

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use varve_engine::backend::{Applied, Backend};
+use varve_engine::backend::{Applied, Backend, Compression};
 use varve_engine::btree::{Btree, Options};
 use varve_engine::compression::compressed;
 use varve_engine::conformance::Random;
@@ -216,7 +216,7 @@ impl System {
         let options = Options { map_bytes: 1 << 24 };
         let mut backend: Arc<dyn Backend> = Arc::new(Btree::open(disk, Path::new(STORE), options)?);
         if has_deltas {
-            backend = compressed::wrap_with_quick_deltas(backend)?;
+            backend = compressed::wrap(backend, Compression::Delta)?;
         }
         let mut store = Store::open(backend.clone())?;
         // Unlike the model, this store defers most of the work of a range deletion.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use varve_engine::backend::{self, Backend, Direction};
+use varve_engine::backend::{Backend, Direction};
 use varve_engine::btree::{self, Btree};
 use varve_engine::compression::compressed::{self, Compression};
 use varve_engine::disk::sim::{Fault, FaultOn, Rng};
@@ -154,10 +154,10 @@ impl Host {
         let life = self.seed ^ self.lives.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let incarnation = Rng::new(life).next_u64() >> 1;
         self.config.open_store = self.compressing(match incarnation % 4 {
-            0 => |engine| compressed::wrap(engine, Compression::None),
-            1 => |engine| compressed::wrap(engine, Compression::Lz4),
-            2 => compressed::wrap_with_deltas,
-            _ => compressed::wrap_with_quick_deltas,
+            0 => Compression::None,
+            1 => Compression::Lz4,
+            2 => Compression::Dense,
+            _ => Compression::Delta,
         });
         let clock = Arc::clone(&self.clock);
         let node = SimNode::start(&self.config, plan, self.lives, incarnation, clock, now)?;
@@ -168,13 +168,13 @@ impl Host {
         Ok(())
     }
 
-    fn compressing(&self, wrap: Wrap) -> StoreOpener {
+    fn compressing(&self, compression: Compression) -> StoreOpener {
         let open = opener(&self.engine, Arc::clone(&self.config.disk));
         let opened = self.opened.clone();
         Arc::new(move |path| {
             let engine = open(path)?;
             opened.push(Arc::downgrade(&engine));
-            wrap(engine)
+            compressed::wrap(engine, compression)
         })
     }
 
@@ -315,9 +315,6 @@ pub(super) fn drifted(plan: &RunPlan, rng: &mut Rng) -> Micros {
     let percent = 100 - plan.drift_percent + rng.below(2 * plan.drift_percent + 1);
     plan.tick_us * percent / 100
 }
-
-/// Wraps an engine in a compression layer.
-type Wrap = fn(Arc<dyn Backend>) -> backend::Result<Arc<dyn Backend>>;
 
 /// The tag byte that starts a stored value if it is LZ4-compressed.
 const LZ4: u8 = 128;

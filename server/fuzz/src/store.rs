@@ -5,10 +5,10 @@ use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
-use varve_engine::backend::{Applied, Backend, Direction, Result, TreeId};
+use varve_engine::backend::{Applied, Backend, Compression, Direction, Result, TreeId};
 use varve_engine::btree::page::PAGE_BYTES;
 use varve_engine::btree::{Btree, Options};
-use varve_engine::compression::compressed::wrap_with_deltas;
+use varve_engine::compression::compressed::wrap;
 use varve_engine::compression::{Packer, Unpacker};
 use varve_engine::disk::{Disk, OpenMode, SimDisk};
 use varve_engine::engines::memory::Memory;
@@ -210,7 +210,7 @@ fn object(version: u8) -> Vec<u8> {
 fn store_with_object(has_deltas: bool) -> Store {
     let mut backend: Arc<dyn Backend> = Arc::new(Memory::new());
     if has_deltas {
-        backend = wrap_with_deltas(backend).expect("an engine");
+        backend = wrap(backend, Compression::Dense).expect("an engine");
     }
     let mut store = Store::open(backend).expect("a store");
     let mut batch = store.begin(BatchOptions::default()).expect("a batch");

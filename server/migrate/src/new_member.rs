@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use varve_client::url_list::plain;
 use varve_engine::backend::{Compression, Options};
-use varve_engine::compression::compressed;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::disk::psync::create_dirs;
 use varve_engine::engines::memory;
@@ -168,27 +167,23 @@ impl NewMember {
             initial_cluster: InitialCluster::parse(&plain(&self.initial_cluster))?,
             initial_cluster_token: self.initial_cluster_token.clone(),
             restore_bump: self.bump_revision,
-            ..offline_config(directory, self.engine, Values::Deltas)
+            ..offline_config(directory, self.engine, Compression::Dense)
         })
     }
 }
 
-/// How a tool stores new values, unless the engine's setting `deltas` says otherwise.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Values {
-    Plain,
-    Deltas,
-}
-
 /// Returns the settings with which a tool opens the files of a member in `directory`.
-pub(crate) fn offline_config(directory: &Path, engine: &'static str, values: Values) -> Config {
+pub(crate) fn offline_config(
+    directory: &Path,
+    engine: &'static str,
+    compression: Compression,
+) -> Config {
     let open_store = move |path: &Path| {
-        let store =
-            registry::open_uncompressed(engine, &PsyncDisk::new(), path, &Options::default())?;
-        if compressed::deltas_setting(engine)?.unwrap_or(values == Values::Deltas) {
-            return compressed::wrap_with_deltas(store);
-        }
-        compressed::wrap(store, Compression::None)
+        let options = Options {
+            compression,
+            ..Options::default()
+        };
+        registry::open_store(engine, &PsyncDisk::new(), path, &options)
     };
     Config::new(directory, Arc::new(PsyncDisk::new()), Arc::new(open_store))
 }

@@ -1,7 +1,6 @@
 //! The enums for flags that take one of a fixed set of values.
 
 use varve_engine::backend;
-use varve_engine::compression::compressed;
 use varve_engine::engines::registry;
 
 /// `--initial-cluster-state`.
@@ -34,29 +33,12 @@ impl Engine {
     pub(crate) fn with_settings(self) -> &'static str {
         self.0
     }
-
-    /// Returns the engine's setting `deltas`. An invalid one counts as absent, because opening the
-    /// store reports it.
-    pub(crate) fn deltas(self) -> Option<bool> {
-        compressed::deltas_setting(self.0).ok().flatten()
-    }
 }
 
 impl Default for Engine {
     fn default() -> Self {
         Self(registry::default_name())
     }
-}
-
-/// How a node stores new values.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ValueForm {
-    /// As deltas. A busy node compresses no value itself.
-    Deltas,
-    /// As deltas, under any load.
-    Dense,
-    /// Each value alone.
-    Single(backend::Compression),
 }
 
 /// The disk I/O backend (`--disk`).

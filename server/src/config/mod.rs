@@ -37,7 +37,6 @@ pub(crate) use auth::MAX_USER_BYTES;
 pub use auth::{AuthToken, JwtOptions};
 pub use called::Called;
 pub(crate) use called::SERVES_GRPC;
-pub(crate) use choices::ValueForm;
 pub use choices::{ClusterState, Console, Disk, Engine};
 pub use compaction::AutoCompaction;
 pub use discovery::Discovery;

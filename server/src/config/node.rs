@@ -10,7 +10,7 @@ use varve_raft::InitialCluster;
 
 use super::auth::AuthToken;
 use super::called::Called;
-use super::choices::{ClusterState, Console, Disk, Engine, ValueForm};
+use super::choices::{ClusterState, Console, Disk, Engine};
 use super::compaction::AutoCompaction;
 use super::discovery::Discovery;
 use super::formation::Formation;
@@ -121,11 +121,6 @@ pub struct Config {
     /// Whether fsync is skipped, so that a power loss can destroy the data (`--unsafe-no-fsync`).
     pub unsafe_no_fsync: bool,
     pub value_compression: Compression,
-    /// Whether new values are stored as deltas (`--value-compression delta`). It applies only if
-    /// `value_compression` is `None`, and the engine does not have the setting `deltas=false`.
-    pub value_deltas: bool,
-    /// Whether a busy member still compresses each value (`--value-compression dense`).
-    pub value_density: bool,
     /// Whether this member compresses its traffic to other members (`--peer-compression zstd`).
     pub peer_compression: bool,
     pub workers: u16,
@@ -152,18 +147,11 @@ pub struct Config {
 impl Config {
     /// Returns how new values are stored. Both `--value-compression` and the engine's setting can turn
     /// deltas off.
-    pub(crate) fn values(&self) -> ValueForm {
-        let is_off = !self.value_deltas || self.engine.deltas() == Some(false);
-        match self.value_compression {
-            Compression::None if is_off => ValueForm::Single(Compression::None),
-            Compression::None if self.value_density => ValueForm::Dense,
-            Compression::None => ValueForm::Deltas,
-            compression => ValueForm::Single(compression),
-        }
-    }
-
-    pub(crate) fn stores_deltas(&self) -> bool {
-        !matches!(self.values(), ValueForm::Single(_))
+    pub(crate) fn compression(&self) -> Compression {
+        let flag = self.value_compression;
+        // Opening the store reports an invalid setting.
+        let chosen = flag.for_engine(self.engine.with_settings()).ok();
+        chosen.filter(|_| flag.has_deltas()).unwrap_or(flag)
     }
 
     /// Returns the directory with all files of the member.

@@ -481,9 +481,9 @@ settings! {
          version), dense (like delta, but also under full load, which is slower), lz4 (compresses\n\
          each value of 1 KiB or more separately), or none. Existing values stay readable, and\n\
          members may use different settings.",
-        |config, text| (config.value_deltas, config.value_density, config.value_compression) = word(text, &[
-            ("delta", (true, false, Compression::None)), ("dense", (true, true, Compression::None)),
-            ("lz4", (false, false, Compression::Lz4)), ("none", (false, false, Compression::None)),
+        |config, text| config.value_compression = word(text, &[
+            ("delta", Compression::Delta), ("dense", Compression::Dense),
+            ("lz4", Compression::Lz4), ("none", Compression::None),
         ])?;
     Storage "scrub-interval" = "24h" => scrub_interval: duration,
         "Period over which the background scrub verifies all of the node's files. 0 to disable.";

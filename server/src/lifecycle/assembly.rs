@@ -89,7 +89,7 @@ impl RunningNode {
             metrics,
             slow_log: SlowLog::new(config.slow_request),
             limits: request_limits(config),
-            compresses_proposals: config.stores_deltas() && config.peer_compression,
+            compresses_proposals: config.compression().has_deltas() && config.peer_compression,
             slow_snapshot_timeout: config.slow_snapshot_timeout,
             exports: Arc::new(config.member_dir().into()),
             audit,

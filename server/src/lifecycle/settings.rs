@@ -112,13 +112,15 @@ pub(super) fn raft_config(
     } else {
         InitialCluster::single("", join(&config.advertise_peer_urls))
     };
-    if config.engine.deltas() == Some(true) && !config.stores_deltas() {
+    let compression = config.compression();
+    let by_setting = compression.for_engine(config.engine.with_settings());
+    if by_setting.is_ok_and(|it| it != compression) {
         tracing::warn!(
             "ignoring the engine's setting deltas=true: --value-compression is not delta"
         );
     }
     let trace = Some(config.engine_trace.clone()).filter(|it| !it.path.as_os_str().is_empty());
-    let mut open_store = storage.recording_opener(config.engine, config.values(), trace);
+    let mut open_store = storage.recording_opener(config.engine, compression, trace);
     if config.memory_mlock {
         let open = open_store;
         open_store = Arc::new(move |path| open(path).inspect(|store| store.lock_in_memory()));

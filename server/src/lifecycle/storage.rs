@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use varve_engine::backend::Options;
+use varve_engine::backend::{Compression, Options};
 use varve_engine::compression::compressed;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::disk::unsynced::UnsyncedDisk;
@@ -11,7 +11,7 @@ use varve_engine::engines::registry;
 use varve_engine::trace::{Recorder, TraceOptions};
 use varve_raft::StoreOpener;
 
-use crate::config::{Config, Disk, Engine, ValueForm};
+use crate::config::{Config, Disk, Engine};
 
 /// The recorder of storage engine calls (`--engine-trace`). It is static so that it survives when a damaged
 /// node restarts within the process.
@@ -56,7 +56,7 @@ impl Storage {
     pub(super) fn recording_opener(
         &self,
         engine: Engine,
-        values: ValueForm,
+        compression: Compression,
         trace: Option<TraceOptions>,
     ) -> StoreOpener {
         let disk = Arc::clone(&self.disk);
@@ -70,11 +70,7 @@ impl Storage {
             if let Some(trace) = &trace {
                 store = RECORDER.record(store, trace);
             }
-            match values {
-                ValueForm::Deltas => compressed::wrap_with_quick_deltas(store),
-                ValueForm::Dense => compressed::wrap_with_deltas(store),
-                ValueForm::Single(compression) => compressed::wrap(store, compression),
-            }
+            compressed::wrap(store, compression)
         })
     }
 }

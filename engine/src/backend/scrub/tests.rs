@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::{EntryChecksum, Scrubber};
-use crate::backend::{Applied, Backend, TreeId};
+use crate::backend::{Applied, Backend, Compression, TreeId};
 use crate::btree::{Btree, Options};
 use crate::compression::compressed;
 use crate::disk::{Disk, OpenMode, SimDisk};
@@ -190,13 +190,13 @@ fn a_store_uses_no_older_base_after_a_scrub_of_its_entries_has_found_damage() {
     };
     let engine = Arc::new(Memory::new());
     let mut process = Process::start(&filled_disk());
-    process.store = compressed::wrap_with_deltas(engine.clone()).unwrap();
+    process.store = compressed::wrap(engine.clone(), Compression::Dense).unwrap();
     (0..2).for_each(|_| put(&*process.store, 1, b"key", &value(0)));
     put(&*engine, 7, b"f\0\0\0\0\0\0\0\x01", b"not the first base");
     process.finish_pass();
     assert_eq!(process.damaged_places(), 1);
     put(&*process.store, 1, b"key", &value(0));
-    let reopened = compressed::wrap_with_deltas(engine).unwrap();
+    let reopened = compressed::wrap(engine, Compression::Dense).unwrap();
     let snapshot = reopened.snapshot().unwrap();
     assert_eq!(snapshot.get(TreeId(1), b"key").unwrap().unwrap(), value(0));
 }

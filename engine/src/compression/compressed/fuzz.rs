@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::form::{self, Delta};
 use super::shared_bases::samples;
-use super::{MAX_PLAIN_BYTES, OWN_TREE, bases, ledger, wrap_with_deltas};
+use super::{Compression, MAX_PLAIN_BYTES, OWN_TREE, bases, ledger, wrap};
 use crate::backend::{Applied, Backend, Result, TreeId};
 use crate::compression::{delta, frame};
 use crate::engines::memory::Memory;
@@ -108,7 +108,7 @@ pub fn read_values(data: &[u8]) -> bool {
         let mut batch = engine.begin()?;
         batch.put(tree, &key, bytes)?;
         batch.publish(Applied::default())?;
-        wrap_with_deltas(engine)?.snapshot()
+        wrap(engine, Compression::Dense)?.snapshot()
     });
     let damaged = damaged.expect("a store");
     let mut is_valid = true;

@@ -67,14 +67,43 @@ use ledger::Ledger;
 use read::Compressed;
 use write::{CompressedBatch, Writer};
 
-/// How single values are compressed. Deltas are turned on by [`DELTAS`] or [`wrap_with_deltas`].
+/// How a store compresses new values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Compression {
     /// Values are stored uncompressed.
     #[default]
     None,
-    /// LZ4, for values of `MIN_PLAIN_BYTES` or more.
+    /// LZ4, for each value of 1 KiB or more.
     Lz4,
+    /// A value is compressed, and an update is stored as its difference from an earlier version. A busy
+    /// node stores a value plain, unless it arrives compressed.
+    Delta,
+    /// Like `Delta`, under any load. An embedded store makes no difference between the two.
+    Dense,
+}
+
+impl Compression {
+    /// Returns whether updates are stored as deltas.
+    pub fn has_deltas(self) -> bool {
+        matches!(self, Self::Delta | Self::Dense)
+    }
+
+    /// Returns the compression for the `engine` with its settings. The setting `deltas` of the B+tree takes
+    /// precedence over `self`.
+    ///
+    /// # Errors
+    /// `Setting` if that is neither true nor false.
+    pub fn for_engine(self, engine: &str) -> Result<Self> {
+        let setting = match Settings::split(engine) {
+            (BTREE, settings) => settings.switch(DELTAS)?,
+            _ => None,
+        };
+        Ok(match (setting, self.has_deltas()) {
+            (Some(true), false) => Self::Dense,
+            (Some(false), true) => Self::None,
+            _ => self,
+        })
+    }
 }
 
 /// The setting of the B+tree that stores new values as deltas: `btree:deltas=true`.
@@ -107,75 +136,13 @@ const TAG_KEY: &[u8] = b"compression tag";
 /// The random bytes with which each encoded value of one `Kv` begins.
 pub(crate) type Tag = [u8; 16];
 
-/// How new values are stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Method {
-    Plain,
-    Lz4,
-    Delta,
-}
-
-impl From<Compression> for Method {
-    fn from(compression: Compression) -> Self {
-        match compression {
-            Compression::None => Self::Plain,
-            Compression::Lz4 => Self::Lz4,
-        }
-    }
-}
-
-impl Method {
-    /// Returns the compression method for the engine `name`. Its setting [`DELTAS`], if true, takes
-    /// precedence over `compression`.
-    pub(crate) fn of(name: &str, compression: Compression) -> Result<Self> {
-        if deltas_setting(name)? == Some(true) {
-            return Ok(Self::Delta);
-        }
-        Ok(compression.into())
-    }
-}
-
-/// Returns the setting [`DELTAS`] of the engine `name`, if it is the B+tree and has one.
-///
-/// # Errors
-///
-/// `Setting` if it is neither true nor false.
-pub fn deltas_setting(name: &str) -> Result<Option<bool>> {
-    match Settings::split(name) {
-        (BTREE, settings) => settings.switch(DELTAS),
-        _ => Ok(None),
-    }
-}
-
 /// Puts compression in front of `backend`, if it is on now or was on before.
 ///
 /// # Errors
 ///
 /// Returns the engine's error if the store's compression marker cannot be read.
 pub fn wrap(backend: Arc<dyn Backend>, compression: Compression) -> Result<Arc<dyn Backend>> {
-    wrap_as(backend, compression.into(), None)
-}
-
-/// Puts compression in front of `backend`, which stores new values as deltas. Releases up to 0.3.0 cannot read those.
-///
-/// # Errors
-///
-/// Returns the engine's error if the store's compression marker cannot be read.
-pub fn wrap_with_deltas(backend: Arc<dyn Backend>) -> Result<Arc<dyn Backend>> {
-    wrap_as(backend, Method::Delta, None)
-}
-
-/// Like [`wrap_with_deltas`], but a batch that [prefers speed](Batch::prefer_speed) stores a value
-/// plain unless its delta or its frame is at hand.
-///
-/// # Errors
-///
-/// Returns the engine's error if the store's compression marker cannot be read.
-pub fn wrap_with_quick_deltas(backend: Arc<dyn Backend>) -> Result<Arc<dyn Backend>> {
-    Ok(Arc::new(Engine {
-        may_hurry: true,
-        ..Engine::new(backend, Method::Delta, None)?
-    }))
+    wrap_as(backend, compression, None)
 }
 
 /// Puts compression in front of `backend`, so that its [check](Backend::check) decodes all values.
@@ -187,18 +154,19 @@ pub fn wrap_with_quick_deltas(backend: Arc<dyn Backend>) -> Result<Arc<dyn Backe
 pub fn wrap_to_check(backend: Arc<dyn Backend>, has_revisions: bool) -> Result<Arc<dyn Backend>> {
     match read_tag(&*backend)? {
         None if !has_revisions => Ok(backend),
-        tag => wrap_as(backend, Method::Plain, tag),
+        tag => wrap_as(backend, Compression::None, tag),
     }
 }
 
 /// Puts compression in front of a revisioned store, or of a `Kv` that has `tag`.
 pub(crate) fn wrap_as(
     inner: Arc<dyn Backend>,
-    method: Method,
+    compression: Compression,
     tag: Option<Tag>,
 ) -> Result<Arc<dyn Backend>> {
-    let engine = Engine::new(inner, method, tag)?;
-    if !engine.is_marked.load(Ordering::SeqCst) && method == Method::Plain && tag.is_none() {
+    let engine = Engine::new(inner, compression, tag)?;
+    if !engine.is_marked.load(Ordering::SeqCst) && compression == Compression::None && tag.is_none()
+    {
         return Ok(engine.inner);
     }
     Ok(Arc::new(engine))
@@ -274,7 +242,7 @@ fn corrupt(what: impl std::fmt::Display) -> BackendError {
 /// The way in which one store encodes its values.
 #[derive(Debug, Clone, Copy)]
 struct Codec {
-    method: Method,
+    compression: Compression,
     /// The tag of a `Kv`. A revisioned store has none.
     tag: Option<Tag>,
 }
@@ -394,20 +362,17 @@ struct Engine {
     is_marked: AtomicBool,
     writer: Mutex<Writer>,
     sweeps: Mutex<Sweeps>,
-    /// Whether batches follow [`Batch::prefer_speed`].
-    may_hurry: bool,
 }
 
 impl Engine {
-    fn new(inner: Arc<dyn Backend>, method: Method, tag: Option<Tag>) -> Result<Self> {
-        let codec = Codec { method, tag };
+    fn new(inner: Arc<dyn Backend>, compression: Compression, tag: Option<Tag>) -> Result<Self> {
+        let codec = Codec { compression, tag };
         Ok(Self {
             is_marked: is_marked(&*inner.snapshot()?)?.into(),
             inner,
             layer: Layer::new(codec, BASE_CACHE_BYTES),
             writer: Mutex::default(),
             sweeps: Mutex::default(),
-            may_hurry: false,
         })
     }
 
@@ -496,7 +461,7 @@ impl Backend for Engine {
         let inner = self.inner.value_stats();
         ValueStats {
             unerased: lock(&self.sweeps).unerased.or(inner.unerased),
-            stores_deltas: self.layer.codec.method == Method::Delta,
+            stores_deltas: self.layer.codec.compression.has_deltas(),
             base_bytes: ledger.base_bytes(),
             dead_base_bytes: ledger.base_bytes().min(ledger.dropped_bytes),
             deltas: counters.deltas.load(Ordering::Relaxed),

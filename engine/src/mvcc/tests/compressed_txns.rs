@@ -70,7 +70,7 @@ impl Bench {
     }
 
     fn with_deltas(engine: &Arc<dyn Backend>) -> Self {
-        Self::on(compressed::wrap_with_quick_deltas(Arc::clone(engine)).unwrap())
+        Self::on(compressed::wrap(Arc::clone(engine), Compression::Delta).unwrap())
     }
 
     fn compress(&self, txn: &TxnRequest<'_>) -> Option<Vec<u8>> {
@@ -357,8 +357,8 @@ fn all_kinds() -> [Bench; 4] {
     [
         Ok(engine()),
         compressed::wrap(engine(), Compression::Lz4),
-        compressed::wrap_with_deltas(engine()),
-        compressed::wrap_with_quick_deltas(engine()),
+        compressed::wrap(engine(), Compression::Dense),
+        compressed::wrap(engine(), Compression::Delta),
     ]
     .map(|backend| Bench::on(backend.unwrap()))
 }

@@ -9,7 +9,7 @@ use varve_types::{
 };
 
 use super::*;
-use crate::backend::{Upkeep, VacuumExtent};
+use crate::backend::{Compression, Upkeep, VacuumExtent};
 use crate::btree::{Btree, Options};
 use crate::compression::compressed;
 use crate::disk::sim::Rng;
@@ -55,7 +55,7 @@ fn engine(disk: &SimDisk, has_deltas: bool) -> Arc<dyn Backend> {
     let tree = Btree::open(disk, path(), Options { map_bytes: 1 << 28 });
     let tree = Arc::new(tree.unwrap());
     if has_deltas {
-        return compressed::wrap_with_deltas(tree).unwrap();
+        return compressed::wrap(tree, Compression::Dense).unwrap();
     }
     tree
 }
@@ -412,12 +412,12 @@ fn vacuum(store: &mut Store) {
 #[test]
 fn a_history_stays_short_when_a_vacuum_removes_its_first_version_whatever_the_setting() {
     // LZ4 shrinks only the first of these values.
-    for (mut value, method) in [
-        (common_part(900), compressed::Method::Plain),
-        (text(1, 900), compressed::Method::Delta),
+    for (mut value, compression) in [
+        (common_part(900), Compression::None),
+        (text(1, 900), Compression::Dense),
     ] {
         let tree = engine(&SimDisk::new(), false);
-        let mut bench = Bench::on(compressed::wrap_with_deltas(Arc::clone(&tree)).unwrap());
+        let mut bench = Bench::on(compressed::wrap(Arc::clone(&tree), Compression::Dense).unwrap());
         for version in 0..100 {
             value[500] = version;
             bench.put_with(PutRequest::new(b"key", &value)).unwrap();
@@ -426,7 +426,7 @@ fn a_history_stays_short_when_a_vacuum_removes_its_first_version_whatever_the_se
         finish_upkeep(&mut bench.store);
         let before = bench.view().stored_bytes().unwrap();
         drop(bench);
-        let mut bench = Bench::on(compressed::wrap_as(tree, method, None).unwrap());
+        let mut bench = Bench::on(compressed::wrap(tree, compression).unwrap());
         vacuum(&mut bench.store);
         assert!(bench.store.backend().value_stats().rebased_values > 90);
         let after = bench.view().stored_bytes().unwrap();

@@ -124,7 +124,7 @@ fn previous_values_count_towards_the_reply_size_limit_with_their_uncompressed_le
 #[test]
 fn at_cluster_version_2_the_reply_limit_counts_deltas_as_uncompressed() {
     let backend = Engine::new(crate::btree::NAME).backend();
-    let mut bench = Bench::on(compressed::wrap_with_deltas(backend).unwrap());
+    let mut bench = Bench::on(compressed::wrap(backend, Compression::Dense).unwrap());
     bench.put("k", &"v".repeat(1 << 20));
     let command = Command::Txn(TxnRequest {
         success: vec![RequestOp::DeleteRange(delete_all(true)); 66],

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::sync::Arc;
 
+use varve_engine::backend::Compression;
 use varve_engine::mvcc::{BatchOptions, CompactBudget, Store, View};
 use varve_etcd_api::{Event, EventType};
 use varve_raft::layout::LOCK_FILE;
@@ -22,7 +23,7 @@ use crate::import::auth::EtcdAuth;
 use crate::import::leases::Leases;
 use crate::import::quota_note;
 use crate::import::store::{APPLIED, CHECKPOINT_BYTES, Loader, event};
-use crate::new_member::{Values, offline_config};
+use crate::new_member::offline_config;
 use crate::service::Owner;
 
 /// Varve's copy of an etcd member, inside etcd's data directory. No other process can use the copy
@@ -298,7 +299,7 @@ impl LiveCopy {
 /// it does not know the node's `--value-compression`, and because it never removes unused delta
 /// bases.
 pub(super) fn config_of(dir: &EtcdDir, engine: &'static str) -> Config {
-    offline_config(&dir.copy(), engine, Values::Plain)
+    offline_config(&dir.copy(), engine, Compression::None)
 }
 
 /// Changes the owner of a copy that root has made to the user that runs etcd.

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+use varve_engine::backend::Compression;
 use varve_engine::btree;
 use varve_engine::mvcc::View;
 use varve_raft::open_store_to_restore;
@@ -16,7 +17,7 @@ use crate::error::{MigrateError, Result, io_failed, refuse};
 use crate::import::auth::EtcdAuth;
 use crate::import::leases;
 use crate::import::store::Loader;
-use crate::new_member::{Values, offline_config};
+use crate::new_member::offline_config;
 use crate::output::Output;
 
 /// The bytes that the quota counts for a lease, without its keys.
@@ -70,8 +71,11 @@ impl EtcdDir {
         let database = open_snapshot(snapshot)?;
         let scratch =
             tempfile::tempdir_in(&self.path).map_err(io_failed("write to", &self.path))?;
-        let backend =
-            open_store_to_restore(&offline_config(scratch.path(), btree::NAME, Values::Plain))?;
+        let backend = open_store_to_restore(&offline_config(
+            scratch.path(),
+            btree::NAME,
+            Compression::None,
+        ))?;
         drop(scratch);
         let mut loader = Loader::new(&backend, &database)?;
         loader.keys_while(&|| self.expect_room())?;

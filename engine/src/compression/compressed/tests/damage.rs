@@ -9,7 +9,7 @@ fn path() -> &'static Path {
 
 fn open(disk: &SimDisk, tag: Option<Tag>) -> Bench {
     let tree = Btree::open(disk, path(), Options { map_bytes: 1 << 28 }).unwrap();
-    Bench::tagged(Arc::new(tree), Method::Delta, tag)
+    Bench::tagged(Arc::new(tree), Compression::Dense, tag)
 }
 
 /// Closes the store, and returns each offset at which its file has `wanted`.

@@ -23,12 +23,12 @@ struct Bench {
 }
 
 impl Bench {
-    fn on(engine: Arc<dyn Backend>, method: Method) -> Self {
-        Self::tagged(engine, method, None)
+    fn on(engine: Arc<dyn Backend>, compression: Compression) -> Self {
+        Self::tagged(engine, compression, None)
     }
 
-    fn tagged(engine: Arc<dyn Backend>, method: Method, tag: Option<Tag>) -> Self {
-        let layer = Arc::new(Engine::new(engine.clone(), method, tag).unwrap());
+    fn tagged(engine: Arc<dyn Backend>, compression: Compression, tag: Option<Tag>) -> Self {
+        let layer = Arc::new(Engine::new(engine.clone(), compression, tag).unwrap());
         Self {
             engine,
             store: layer.clone(),
@@ -36,17 +36,17 @@ impl Bench {
         }
     }
 
-    fn new(method: Method) -> Self {
+    fn new(compression: Compression) -> Self {
         let options = Options { map_bytes: 1 << 28 };
         let tree = Btree::open(&SimDisk::new(), Path::new("/store"), options);
-        Self::on(Arc::new(tree.unwrap()), method)
+        Self::on(Arc::new(tree.unwrap()), compression)
     }
 
     /// Returns a new compression layer on the same engine, with empty caches as after a restart.
     fn reopened(&self) -> Self {
         Self::tagged(
             self.engine.clone(),
-            Method::Delta,
+            Compression::Dense,
             self.layer.layer.codec.tag,
         )
     }
@@ -157,8 +157,8 @@ fn every_value_round_trips_and_a_peek_returns_its_first_bytes() {
             vec![200; length],
         ]);
     }
-    for method in [Method::Lz4, Method::Delta] {
-        let bench = Bench::new(method);
+    for compression in [Compression::Lz4, Compression::Dense] {
+        let bench = Bench::new(compression);
         for value in &values {
             bench.put(b"key", value);
             assert!(bench.reopened().get(b"key").unwrap() == *value);
@@ -184,7 +184,7 @@ fn lz4_is_used_only_for_long_values_that_shrink_by_at_least_an_eighth() {
 #[test]
 fn the_stored_length_of_a_value_depends_only_on_the_versions_of_its_key() {
     let lengths_beside = |kind| {
-        let bench = Bench::new(Method::Delta);
+        let bench = Bench::new(Compression::Dense);
         (0..3).for_each(|version| bench.put(b"other", &object(kind, version)));
         [0, 1, 2].map(|version| {
             bench.put(b"key", &object(0, version));
@@ -198,7 +198,7 @@ fn the_stored_length_of_a_value_depends_only_on_the_versions_of_its_key() {
 
 #[test]
 fn an_update_finds_the_base_of_its_key_after_a_restart_but_not_after_a_deletion() {
-    let bench = Bench::new(Method::Delta);
+    let bench = Bench::new(Compression::Dense);
     bench.put_with_base(b"key", &object(0, 0));
     let bench = bench.reopened();
     bench.put(b"key", &object(0, 7));
@@ -213,7 +213,7 @@ fn an_update_finds_the_base_of_its_key_after_a_restart_but_not_after_a_deletion(
 
 #[test]
 fn incompressible_values_are_stored_unchanged_and_do_not_mark_the_store_as_compressed() {
-    let bench = Bench::new(Method::Delta);
+    let bench = Bench::new(Compression::Dense);
     for seed in 0..500 {
         let value = [&[1], &noise(1000, [256, 95][seed as usize % 2], seed)[..]].concat();
         bench.put(b"key", &value);
@@ -224,7 +224,7 @@ fn incompressible_values_are_stored_unchanged_and_do_not_mark_the_store_as_compr
 
 #[test]
 fn an_update_of_a_value_that_compresses_badly_alone_is_still_a_delta() {
-    let bench = Bench::new(Method::Delta);
+    let bench = Bench::new(Compression::Dense);
     let lengths = [0, 1, 2].map(|version| {
         bench.put(b"key", &[noise(500, 64, 1), vec![version]].concat());
         bench.stored(NEWEST, b"key").len()
@@ -234,7 +234,7 @@ fn an_update_of_a_value_that_compresses_badly_alone_is_still_a_delta() {
 
 #[test]
 fn a_value_needs_one_base_however_often_it_is_edited() {
-    let bench = Bench::new(Method::Delta);
+    let bench = Bench::new(Compression::Dense);
     let mut value = object(0, 0);
     for round in 0..200 {
         let at = 50 + round % 19 * 100;
@@ -249,7 +249,7 @@ fn a_value_needs_one_base_however_often_it_is_edited() {
 
 #[test]
 fn a_shrunken_value_does_not_keep_a_base_of_over_four_times_its_length() {
-    let bench = Bench::new(Method::Delta);
+    let bench = Bench::new(Compression::Dense);
     let long = noise(200_000, 16, 1);
     bench.put(b"key", &long);
     for length in [100_000, 51_000, 49_000] {
@@ -264,7 +264,7 @@ fn lease_ttls_and_timestamps_are_never_mistaken_for_encoded_values() {
     use crate::mvcc::{LEASES, TIMES};
     for (tree, number) in [(LEASES, 129_i64), (LEASES, 200), (TIMES, 1_800_000_128)] {
         let number = number.to_le_bytes();
-        let bench = Bench::new(Method::Delta);
+        let bench = Bench::new(Compression::Dense);
         bench.put(b"mark", &object(0, 0));
         change(&*bench.engine, |batch| {
             batch.put(tree, b"before", &number).unwrap()
@@ -283,8 +283,8 @@ fn lease_ttls_and_timestamps_are_never_mistaken_for_encoded_values() {
 
 #[test]
 fn put_and_keep_moves_a_compressed_value_without_re_encoding_it() {
-    for method in [Method::Lz4, Method::Delta] {
-        let bench = Bench::new(method);
+    for compression in [Compression::Lz4, Compression::Dense] {
+        let bench = Bench::new(compression);
         let old = object(0, 0).repeat(5);
         bench.put(b"a", &old);
         let stored = bench.stored(NEWEST, b"a");
@@ -311,7 +311,7 @@ fn put_and_keep_moves_a_compressed_value_without_re_encoding_it() {
 
 #[test]
 fn compressed_values_delta_bases_and_the_counters_of_bases_encode_to_their_golden_bytes() {
-    let bench = Bench::new(Method::Lz4);
+    let bench = Bench::new(Compression::Lz4);
     for (value, stored) in [(&b"abc"[..], &b"abc"[..]), (b"\x80abc", b"\x81\x80abc")] {
         bench.put(b"key", value);
         assert_eq!(bench.stored(NEWEST, b"key"), stored);
@@ -324,7 +324,7 @@ fn compressed_values_delta_bases_and_the_counters_of_bases_encode_to_their_golde
         [7; 2000]
     );
 
-    let bench = Bench::new(Method::Delta);
+    let bench = Bench::new(Compression::Dense);
     bench.put(b"key", &[7; 2000]);
     let base = bench.stored(NEWEST, b"key");
     assert_eq!(base[..4], [132, 0xd0, 0x0f, 1], "form, length and id");
@@ -392,7 +392,7 @@ fn no_change_of_a_stored_form_reaches_another_key_or_causes_a_panic() {
 
 #[test]
 fn the_check_names_the_key_lost_to_a_corrupt_base_and_it_can_be_overwritten() {
-    let bench = Bench::new(Method::Delta);
+    let bench = Bench::new(Compression::Dense);
     bench.put_with_base(b"one", &object(0, 0));
     bench.put_with_base(b"two", &object(0, 0));
     change(&*bench.engine, |batch| {
@@ -414,7 +414,7 @@ fn no_value_refers_to_a_cached_base_after_a_check_or_a_read_has_found_damage() {
         |bench| _ = bench.get(b"cold").unwrap_err(),
     ];
     for discover in discoveries {
-        let bench = Bench::on(Arc::new(Memory::new()), Method::Delta);
+        let bench = Bench::on(Arc::new(Memory::new()), Compression::Dense);
         bench.put_with_base(b"cold", &object(0, 0));
         let bench = bench.reopened();
         bench.put_with_base(b"cached", &object(1, 0));
@@ -433,7 +433,7 @@ fn no_value_refers_to_a_cached_base_after_a_check_or_a_read_has_found_damage() {
 
 #[test]
 fn the_id_of_a_value_in_an_aborted_batch_is_not_reused() {
-    let bench = Bench::new(Method::Delta);
+    let bench = Bench::new(Compression::Dense);
     let mut dropped = bench.store.begin().unwrap();
     dropped.put(NEWEST, b"key", &object(0, 0)).unwrap();
     drop(dropped);
@@ -448,7 +448,11 @@ fn a_long_update_is_a_delta_only_in_a_store_without_history() {
     let first = noise(5000, 16, 1);
     let second = [&first[..4000], &noise(1000, 16, 2)].concat();
     for (tag, bases) in [(None, 0), (Some([7; 16]), 1)] {
-        let bench = Bench::tagged(Bench::new(Method::Plain).engine, Method::Delta, tag);
+        let bench = Bench::tagged(
+            Bench::new(Compression::None).engine,
+            Compression::Dense,
+            tag,
+        );
         bench.put(b"key", &first);
         bench.put(b"key", &second);
         assert_eq!(bench.bases(), bases);

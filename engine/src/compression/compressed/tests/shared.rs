@@ -26,7 +26,7 @@ fn older_store(disk: &SimDisk) -> Bench {
         };
         ledger.store(batch).unwrap();
     });
-    Bench::on(engine, Method::Delta)
+    Bench::on(engine, Compression::Dense)
 }
 
 fn assert_whole(bench: &Bench) {
@@ -80,7 +80,7 @@ fn the_copy_of_a_shared_base_is_read_if_the_base_is_damaged() {
 
 #[test]
 fn no_damage_of_a_shared_delta_or_its_base_gives_a_wrong_value() {
-    let bench = Bench::on(fuzz::sample().unwrap(), Method::Delta);
+    let bench = Bench::on(fuzz::sample().unwrap(), Compression::Dense);
     let places = (0..fuzz::SHARED).flat_map(|it| [it, fuzz::VALUES + it]);
     for (tree, key) in places.map(fuzz::place) {
         let key = &key[..];

@@ -17,7 +17,7 @@ fn removing_a_few_long_values_makes_a_sweep_of_bases_due_even_after_a_restart() 
         },
     ];
     for remove in ways {
-        let bench = Bench::new(Method::Delta);
+        let bench = Bench::new(Compression::Dense);
         for key in 0..1000_u16 {
             let length = if key < 4 { 200_000 } else { 9 };
             bench.put_with_base(&key.to_be_bytes(), &noise(length, 16, key.into()));
@@ -36,7 +36,7 @@ fn removing_a_few_long_values_makes_a_sweep_of_bases_due_even_after_a_restart() 
 
 #[test]
 fn after_large_delta_bases_were_added_overwriting_one_short_value_makes_a_sweep_of_bases_due() {
-    let bench = Bench::new(Method::Delta);
+    let bench = Bench::new(Compression::Dense);
     for key in 0..4 {
         bench.put_with_base(&[key], &noise(200_000, 16, key.into()));
     }
@@ -48,7 +48,7 @@ fn after_large_delta_bases_were_added_overwriting_one_short_value_makes_a_sweep_
 
 #[test]
 fn a_sweep_that_finds_a_corrupt_value_stops_and_removes_no_delta_base() {
-    let bench = Bench::new(Method::Delta);
+    let bench = Bench::new(Compression::Dense);
     bench.put_with_base(b"key", &object(0, 0));
     let whole = bench.stored(NEWEST, b"key");
     change(&*bench.engine, |batch| {
@@ -62,7 +62,7 @@ fn a_sweep_that_finds_a_corrupt_value_stops_and_removes_no_delta_base() {
 /// Returns a store whose running sweep has passed the key "a", but has not reached "z". Only "z"
 /// uses the base of object kind 1, and no value uses that of kind 0.
 fn in_the_middle_of_a_sweep(erases: bool) -> Bench {
-    let bench = Bench::new(Method::Delta);
+    let bench = Bench::new(Compression::Dense);
     bench.put(b"a", &object(2, 0));
     bench.put_with_base(b"z", &object(0, 0));
     bench.put_with_base(b"z", &object(1, 0));
@@ -107,7 +107,7 @@ fn a_value_that_moves_to_the_scanned_history_keeps_its_base_unless_the_sweep_era
 
 #[test]
 fn a_vacuum_keeps_a_base_exactly_as_long_as_the_store_has_its_version() {
-    let bench = Bench::new(Method::Delta);
+    let bench = Bench::new(Compression::Dense);
     bench.put(b"key", &object(0, 0));
     (1..4).for_each(|version| bench.update(b"key", &object(0, version), &[version as u8]));
     bench.vacuum();
@@ -150,7 +150,7 @@ fn a_vacuum_requested_during_a_sweep_of_bases_runs_another_sweep() {
 
 #[test]
 fn the_number_of_delta_bases_stays_bounded_under_steady_writes() {
-    let bench = Bench::new(Method::Delta);
+    let bench = Bench::new(Compression::Dense);
     let mut most = 0;
     for round in 0..60_u32 {
         change(&*bench.store, |batch| {
@@ -180,7 +180,7 @@ fn random_changes_and_sweeps_lose_no_value() {
     let mut removed = 0;
     for seed in 0..20 {
         let mut rng = Rng::new(seed);
-        let mut bench = Bench::new(Method::Delta);
+        let mut bench = Bench::new(Compression::Dense);
         let mut model = BTreeMap::<(TreeId, [u8; 2]), Vec<u8>>::new();
         for round in 0..150 {
             let mut changed = model.clone();
@@ -254,7 +254,7 @@ fn random_changes_and_sweeps_lose_no_value() {
 
 #[test]
 fn a_vacuum_gathers_single_pages_to_make_room_for_the_values_at_the_end() {
-    let bench = Bench::new(Method::Plain);
+    let bench = Bench::new(Compression::None);
     let keys = || (0..2048_u16).map(u16::to_be_bytes);
     change(&*bench.store, |batch| {
         keys().for_each(|key| batch.put_apart(PLAIN_TREE, &key, &[1; 100]).unwrap());

@@ -15,7 +15,7 @@ use super::header::StoredHeaders;
 use super::ledger::Ledger;
 use super::read::{Compressed, Shape};
 use super::sweep::Place;
-use super::{Engine, Method, OWN_TREE};
+use super::{Compression, Engine, OWN_TREE};
 use crate::backend::{
     Applied, Batch, Bounds, Direction, Encoding, Entry, Headers, Keep, Peek, PeekVisitor, Read,
     Result, Sums, TreeId, Visitor, put_with_copy,
@@ -48,7 +48,7 @@ pub(super) struct CompressedBatch<'b> {
     place: Option<Place>,
     removed_bases: u64,
     /// The way in which the batch stores its next value.
-    method: Method,
+    compression: Compression,
     /// Whether the batch stores a value plain unless it came compressed.
     is_hurried: bool,
     /// Whether the engine keeps the [header](super::header) of each encoded value in its leaf.
@@ -72,7 +72,7 @@ impl<'b> CompressedBatch<'b> {
             stored_ledger: ledger,
             place: None,
             removed_bases: 0,
-            method: engine.layer.codec.method,
+            compression: engine.layer.codec.compression,
             is_hurried: false,
             keeps_headers: false,
             records: None,
@@ -83,7 +83,7 @@ impl<'b> CompressedBatch<'b> {
 
     fn name_headers(&mut self) {
         let codec = *self.store.codec();
-        let covers_encoded = codec.method != Method::Lz4;
+        let covers_encoded = codec.compression != Compression::Lz4;
         let headers = Arc::new(StoredHeaders {
             codec,
             covers_encoded,
@@ -139,7 +139,7 @@ impl<'b> CompressedBatch<'b> {
     /// Returns the shape of a value that is about to be dropped, if it may have a base or become
     /// that of a successor of `length` bytes. A damaged value has none.
     fn shape_of_dropped(&self, tree: TreeId, key: &[u8], length: usize) -> Option<Shape> {
-        let may_be_base = self.store.codec().method == Method::Delta && length >= MIN_DELTA_BYTES;
+        let may_be_base = self.store.codec().compression.has_deltas() && length >= MIN_DELTA_BYTES;
         if !may_be_base && !self.may_have_delta(tree) {
             return None;
         }
@@ -179,7 +179,7 @@ impl<'b> CompressedBatch<'b> {
         length: usize,
         is_encoded: bool,
     ) -> Result<Option<Shape>> {
-        let may_be_base = self.store.codec().method == Method::Delta
+        let may_be_base = self.store.codec().compression.has_deltas()
             && (is_encoded || !self.is_hurried && length >= MIN_DELTA_BYTES);
         if self.ledger.is_none() && !may_be_base {
             return Ok(None);
@@ -395,7 +395,7 @@ impl Batch for CompressedBatch<'_> {
         // A peek must decompress an LZ4 value, so it needs the whole value. A `Kv`, which has a
         // tag, is exempt: its values have no record header, so a peek needs only their length.
         let codec = self.store.codec();
-        let whole = whole || codec.method == Method::Lz4 && codec.tag.is_none();
+        let whole = whole || codec.compression == Compression::Lz4 && codec.tag.is_none();
         self.store.inner.read_ahead(tree, keys, whole);
     }
 
@@ -414,7 +414,8 @@ impl Batch for CompressedBatch<'_> {
     }
 
     fn prefer_speed(&mut self) {
-        self.is_hurried = self.engine.may_hurry && !self.engine.inner.lacks_room();
+        let may_hurry = self.store.codec().compression == Compression::Delta;
+        self.is_hurried = may_hurry && !self.engine.inner.lacks_room();
         self.store.inner.prefer_speed();
     }
 

@@ -8,7 +8,7 @@ use crate::backend::{Read, Result, TreeId, Unerased, VacuumExtent};
 use crate::compression::compressed::bases::{self, BaseId};
 use crate::compression::compressed::read::Shape;
 use crate::compression::compressed::sweep::{Findings, Marks, Place};
-use crate::compression::compressed::{Engine, Method, OWN_TREE, shared_bases};
+use crate::compression::compressed::{Compression, Engine, OWN_TREE, shared_bases};
 use crate::threads::lock;
 use crate::tuning::{MAX_SWEEP_STEP_PUTS, SWEEP_SPARE_BYTES, SWEEP_STEP_ENTRIES};
 
@@ -144,9 +144,9 @@ impl CompressedBatch<'_> {
         }
         let was_hurried = std::mem::take(&mut self.is_hurried);
         // The setting concerns only new values. Stored plain, a history of deltas might fill the disk.
-        let method = std::mem::replace(&mut self.method, Method::Delta);
+        let compression = std::mem::replace(&mut self.compression, Compression::Dense);
         let put = self.put_after_predecessor(tree, key, &value);
-        self.method = method;
+        self.compression = compression;
         self.is_hurried = was_hurried;
         put.map(|()| true)
     }

@@ -9,7 +9,7 @@ use crate::backend::{Encoding, Keep, Peek, Result, TreeId};
 use crate::compression::compressed::bases::{self, BaseId, NO_BASE};
 use crate::compression::compressed::form::{self, Body, Delta, ESCAPED};
 use crate::compression::compressed::read::Shape;
-use crate::compression::compressed::{MAX_PLAIN_BYTES, MAX_RATIO, Method, OWN_TREE};
+use crate::compression::compressed::{Compression, MAX_PLAIN_BYTES, MAX_RATIO, OWN_TREE};
 use crate::compression::{delta, frame, looks_random};
 use crate::tuning::{
     DELTA_PERCENT, DELTA_SLACK_BYTES, MAX_BASE_BYTES, MIN_DELTA_BYTES, MIN_ZSTD_BYTES,
@@ -129,7 +129,7 @@ impl CompressedBatch<'_> {
     /// Returns the entry in the history that holds the version before `value`, if `value` may be a
     /// delta from it.
     pub(super) fn predecessor(&self, tree: TreeId, value: &[u8]) -> Option<(TreeId, Vec<u8>)> {
-        let may_be_delta = self.method == Method::Delta;
+        let may_be_delta = self.compression.has_deltas();
         let records = self.records.as_ref().filter(|_| may_be_delta)?;
         let version = records.version(tree, value)?;
         let is_long = value.len() - version.fields_bytes >= MIN_DELTA_BYTES;
@@ -200,7 +200,7 @@ impl CompressedBatch<'_> {
     }
 
     fn compresses(&self, tree: TreeId, new: &NewVersion<'_>) -> bool {
-        self.method == Method::Delta
+        self.compression.has_deltas()
             && !self.store.codec().skips(tree)
             // Among records, only a value is compressed, and never the fields before it.
             && (new.head > 0 || self.records.is_none())
@@ -328,8 +328,8 @@ impl CompressedBatch<'_> {
     pub(super) fn alone<'v>(&mut self, tree: TreeId, new: &NewVersion<'v>) -> Cow<'v, [u8]> {
         let codec = &self.engine.layer.codec;
         let value = new.bytes;
-        let compressed = match self.method {
-            Method::Lz4 if !codec.skips(tree) => form::lz4(codec.prefix(), value),
+        let compressed = match self.compression {
+            Compression::Lz4 if !codec.skips(tree) => form::lz4(codec.prefix(), value),
             _ if self.compresses(tree, new) => self.pack(new),
             _ => None,
         };
