@@ -67,6 +67,7 @@ impl<S: BatchStore> Batches<S> {
                 break;
             }
         }
+        self.gate.assert_next(&batches);
         let applied = lock(&self.store).apply(&batches, Room::Usual, &mut self.outputs);
         match applied {
             Err(error) if error.is_no_space() || error.is_damage() => {
@@ -90,6 +91,7 @@ impl<S: BatchStore> Batches<S> {
         } else {
             Room::Usual
         };
+        self.gate.assert_next(&[first]);
         let applied = lock(&self.store).apply_and_mend(first, room, &mut self.outputs);
         match applied {
             Err(damage) if damage.is_damage() => {

@@ -56,7 +56,9 @@ pub(super) fn write<T>(
         let guard = StopOnPanic(gate);
         let (waiter, pending) = Waiter::new(wants_replies);
         let finish = |job: Job<T>| {
-            let Some(output) = logged(&job).and_then(apply) else {
+            let batch = logged(&job);
+            gate.assert_next(batch.as_slice());
+            let Some(output) = batch.and_then(apply) else {
                 return Some(job);
             };
             job.tag.answer(Ok(output));

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::Sender;
 
 use super::batch::WriteBatch;
+use super::batch_store::Logged;
 use super::error::{DbError, Result};
 use super::options::Options;
 use super::pending::{Pending, Waiter};
@@ -21,6 +22,7 @@ use super::unsynced::Unsynced;
 use crate::backend::{Backend, CheckpointReason, VacuumExtent};
 use crate::disk::DiskError;
 use crate::engines::memory;
+use crate::mutations::{Mutation, is_on};
 use crate::threads::{self, Condvar, Mutex, lock};
 use crate::tuning::{
     APPLIER_IDLE_TIME, CHECKPOINT_CHECK_BYTES, FULL_DISK_RETRY_INTERVAL, REPEATED_REPLAY_BYTES,
@@ -100,6 +102,10 @@ impl<T> Flow<T> {
         let Some(queues) = &self.queues else {
             return Err(DbError::Stopped("it was closed".to_owned()));
         };
+        debug_assert!(
+            self.unsynced.is_empty(),
+            "a batch overtakes commits without a sync"
+        );
         let bytes = group.bytes();
         queues.log.submit(waiter, group)?;
         self.in_flight_bytes += bytes;
@@ -227,6 +233,15 @@ impl<T> Gate<T> {
     pub(super) fn add_unsynced(&self, commit: &WriteBatch) {
         let now = threads::now();
         let mut flow = lock(&self.flow);
+        debug_assert!(
+            self.turns.is_held(),
+            "only a transaction commits without a sync"
+        );
+        debug_assert_eq!(flow.in_flight_bytes, 0, "a commit overtakes a batch");
+        debug_assert!(
+            Unsynced::takes(commit),
+            "the record may exceed the log's limit"
+        );
         flow.last_direct_write = Some(now);
         flow.unsynced.add(commit, now);
     }
@@ -238,6 +253,7 @@ impl<T> Gate<T> {
 
     /// Makes the commits without a sync durable. The caller must have a transaction's turn.
     pub(super) fn sync(&self) -> Result<()> {
+        debug_assert!(self.turns.is_held(), "other writers could prolong the wait");
         self.log_unsynced()?;
         self.drain()
     }
@@ -268,6 +284,31 @@ impl<T> Gate<T> {
     /// Forgets the commits without a sync, because the next checkpoint makes them durable.
     pub(super) fn discard_unsynced(&self) {
         lock(&self.flow).unsynced.take();
+    }
+
+    /// Asserts that this thread's transaction is the only write in flight.
+    pub(super) fn assert_alone(&self) {
+        debug_assert!(self.turns.is_held(), "the transaction has lost its turn");
+        debug_assert_eq!(lock(&self.flow).in_flight_bytes, 0, "a batch is in flight");
+    }
+
+    /// Asserts that no commit without a sync waits for the log. Its replay would undo a write that
+    /// bypasses the log.
+    pub(super) fn assert_all_logged(&self) {
+        debug_assert!(
+            lock(&self.flow).unsynced.is_empty() || is_on(Mutation::UnsyncedReplayedLate),
+            "commits without a sync would be replayed over a later write"
+        );
+    }
+
+    /// Asserts that `batches` follow the applied ones, in the order of the log.
+    pub(super) fn assert_next(&self, batches: &[Logged<'_>]) {
+        let lsns = batches.iter().map(|batch| batch.lsn);
+        let applied = || self.backend.snapshot().map(|it| it.applied().index);
+        debug_assert!(
+            applied().into_iter().chain(lsns).is_sorted_by(|a, b| a < b),
+            "a batch is applied twice, or out of the log's order"
+        );
     }
 
     /// Waits until no batch is in flight. Fails if the store has stopped.
@@ -393,6 +434,7 @@ impl<T> Gate<T> {
     /// Notes that batches of `bytes` were applied, and keeps their log buffers for reuse.
     pub(super) fn applied(&self, bytes: usize, groups: impl IntoIterator<Item = Group>) {
         let mut flow = lock(&self.flow);
+        debug_assert!(bytes <= flow.in_flight_bytes, "a batch was not admitted");
         flow.in_flight_bytes = flow.in_flight_bytes.saturating_sub(bytes);
         flow.applied_bytes += bytes as u64;
         flow.is_store_full = false;

@@ -72,6 +72,7 @@ fn publish(part: &mut PackedEntries, kv: &Kv) -> Result<()> {
         let full = ErrorKind::StorageFull.into();
         return Err(DiskError::io("load into", kv.path(), 0, full).into());
     }
+    gate.assert_all_logged();
     let backend = &**gate.backend();
     if backend.name() == memory::NAME {
         log(part, gate)?

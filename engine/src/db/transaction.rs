@@ -160,6 +160,7 @@ impl<'k> Transaction<'k> {
         }
         let store = &self.kv.store;
         let gate = store.gate();
+        gate.assert_alone();
         let batch = self.batch.into_inner();
         // The batch's values may share a checksum or a delta base with the damaged bytes.
         let has_new_damage = gate.backend().damage().places > self.damaged_places;
@@ -199,6 +200,7 @@ fn commit_by_checkpoint(kv: &Kv, batch: Box<dyn Batch + '_>) -> Result<()> {
         if !is_on(Mutation::UnsyncedReplayedLate) {
             gate.discard_unsynced();
         }
+        gate.assert_all_logged();
         // A failed checkpoint stops the store, because no write may build on changes that a crash would
         // undo.
         let checkpoint = gate.checkpoint();

@@ -26,9 +26,14 @@ pub(super) struct Turn<'t> {
 }
 
 impl Turns {
+    /// Returns whether this thread has a write transaction open.
+    pub(super) fn is_held(&self) -> bool {
+        *lock(&self.holder) == Some(threads::current().id())
+    }
+
     /// Fails if this thread has a write transaction open.
     pub(super) fn check(&self) -> Result<()> {
-        if *lock(&self.holder) == Some(threads::current().id()) {
+        if self.is_held() {
             return Err(DbError::InTransaction);
         }
         Ok(())
