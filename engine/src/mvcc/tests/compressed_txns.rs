@@ -117,11 +117,13 @@ impl Bench {
     }
 }
 
-/// Changes the byte at `offset` of the stored form of `a`.
+/// Changes the byte at `offset` of the stored form of `a`. In a shorter one, changes the length of the
+/// delta's last copy.
 fn decay(engine: &dyn Backend, offset: usize) {
     let applied = engine.snapshot().unwrap().applied();
     let mut batch = engine.begin().unwrap();
     let mut record = batch.get(LATEST, b"a").unwrap().unwrap().into_owned();
+    let offset = offset.min(record.len() - 2);
     record[offset] ^= 1;
     batch.put(LATEST, b"a", &record).unwrap();
     batch.publish(applied).unwrap();
@@ -234,7 +236,7 @@ fn a_damaged_former_version_gives_no_delta_and_no_wrong_value() {
 
 #[test]
 fn a_delta_from_a_damaged_version_costs_only_its_key_and_the_member_stays_in_step() {
-    for (is_delta, offset) in [(false, 1500), (true, 50)] {
+    for is_delta in [false, true] {
         for is_watched in [false, true] {
             let [(mut healthy, _), (_, engine)] = [(); 2].map(|()| {
                 let (_, engine) = Bench::with_frail_object();
@@ -244,7 +246,7 @@ fn a_delta_from_a_damaged_version_costs_only_its_key_and_the_member_stays_in_ste
                 }
                 (ManuallyDrop::new(bench), engine)
             });
-            decay(&*engine, offset);
+            decay(&*engine, 1500);
             let mut damaged = ManuallyDrop::new(Bench::with_deltas(&engine));
             let load = Load { is_watched, ..BUSY };
             for version in 2..4 {
