@@ -243,9 +243,9 @@ pub(crate) const QUOTA_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a stalled watch or range read can delay the removal of the compacted revisions that it needs.
 pub(crate) const HISTORY_READER_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The same while a defragmentation waits to erase them. Most clients never ask for the rest of a list
-/// with a limit.
-pub(crate) const DEFRAG_READER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a range read while a defragmentation waits to erase them. Most clients never ask for the rest
+/// of a list with a limit. A watch gets no shorter time, because socket buffers hide its progress.
+pub(crate) const DEFRAG_PAGING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Minimum interval between two scans of all watches and paged reads for the oldest revision in use.
 pub(crate) const HISTORY_READER_POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);

@@ -43,7 +43,7 @@ pub trait Watchers: Send {
 
     /// Returns the oldest revision that a client still reads, or `i64::MAX`. The store keeps its
     /// history from there on, up to the size of the quota. Called often while there is history
-    /// below `compacted` to remove. While a defragmentation `is_waiting`, a client that has paused
+    /// below `compacted` to remove. While a defragmentation `is_waiting`, a list that has paused
     /// does not count.
     fn oldest_needed(&mut self, _compacted: i64, _now: Instant, _is_waiting: bool) -> i64 {
         i64::MAX

@@ -14,7 +14,7 @@ use crate::history::paging::Paging;
 use crate::runtime::wakes::Courier;
 use crate::telemetry::audit::AuditLog;
 use crate::tuning::{
-    DEFRAG_READER_TIMEOUT, HISTORY_READER_POLL_INTERVAL_MIN, HISTORY_READER_TIMEOUT,
+    DEFRAG_PAGING_TIMEOUT, HISTORY_READER_POLL_INTERVAL_MIN, HISTORY_READER_TIMEOUT,
 };
 
 /// Passes applied events to the watch hub, and reports which revisions readers still need.
@@ -78,7 +78,7 @@ impl Watchers for Feed {
     /// compaction.
     fn oldest_needed(&mut self, compacted: i64, now: Instant, is_waiting: bool) -> i64 {
         let patience = if is_waiting {
-            DEFRAG_READER_TIMEOUT
+            DEFRAG_PAGING_TIMEOUT
         } else {
             HISTORY_READER_TIMEOUT
         };
@@ -86,7 +86,7 @@ impl Watchers for Feed {
         if is_due || self.last_look.0 != compacted {
             let started = Instant::now();
             // Events have their previous values only while the revision before them is kept.
-            let watched = self.hub.oldest_unread(now, patience).max(1) - 1;
+            let watched = self.hub.oldest_unread(now).max(1) - 1;
             let oldest = watched.min(self.paging.oldest(now, patience));
             self.last_look = (compacted, oldest);
             // The interval grows with the duration of this scan, so that even with very many

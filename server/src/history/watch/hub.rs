@@ -20,7 +20,7 @@ use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use slab::Slab;
 use tokio::sync::Notify;
@@ -32,6 +32,7 @@ use super::interest::{Interest, KeyChange, OwnedRange};
 use super::ring::Ring;
 use super::source::EventSource;
 use crate::runtime::wakes;
+use crate::tuning::HISTORY_READER_TIMEOUT;
 
 /// Maximum bytes of events that are queued to be matched against the open watches.
 const MAX_INCOMING_BYTES: usize = 32 << 20;
@@ -195,12 +196,12 @@ impl Hub {
     }
 
     /// Returns the oldest revision that a watcher has yet to read, or `i64::MAX`. Ignores watchers
-    /// that have made no progress for the time `patience`.
-    pub(super) fn oldest_unread(&self, now: Instant, patience: Duration) -> i64 {
+    /// that have made no progress for [`HISTORY_READER_TIMEOUT`].
+    pub(super) fn oldest_unread(&self, now: Instant) -> i64 {
         let mut table = self.table();
         let waits = |watcher: &mut HubWatcher| {
             let since = *watcher.waits_since.get_or_insert(now);
-            now.saturating_duration_since(since) < patience
+            now.saturating_duration_since(since) < HISTORY_READER_TIMEOUT
         };
         let watchers = table.watchers.iter_mut().map(|(_, watcher)| watcher);
         let ready = watchers.filter(|watcher| watcher.state == WatcherState::Ready);
@@ -452,7 +453,6 @@ mod tests {
 
     use super::super::testing::TestStore;
     use super::*;
-    use crate::tuning::HISTORY_READER_TIMEOUT;
 
     #[derive(Default)]
     struct Woken(Mutex<Vec<u64>>);
@@ -604,35 +604,22 @@ mod tests {
         let a = test.add("a", 2, 1);
         let b = test.add("b", 3, 2);
         let now = Instant::now();
-        assert_eq!(test.hub.oldest_unread(now, HISTORY_READER_TIMEOUT), 2);
+        assert_eq!(test.hub.oldest_unread(now), 2);
         assert!(test.hub.settle(a, 2));
-        assert_eq!(
-            test.hub.oldest_unread(now, HISTORY_READER_TIMEOUT),
-            3,
-            "an idle one needs nothing"
-        );
+        assert_eq!(test.hub.oldest_unread(now), 3, "an idle one needs nothing");
         let later = now + HISTORY_READER_TIMEOUT;
         test.put(&["x", "b", "b"]);
         test.hub.process();
         assert_eq!(test.source(b, 4).0, 4);
+        assert_eq!(test.hub.oldest_unread(later), 4, "it has made progress");
         assert_eq!(
-            test.hub.oldest_unread(later, HISTORY_READER_TIMEOUT),
-            4,
-            "it has made progress"
-        );
-        assert_eq!(
-            test.hub
-                .oldest_unread(later + HISTORY_READER_TIMEOUT, HISTORY_READER_TIMEOUT),
+            test.hub.oldest_unread(later + HISTORY_READER_TIMEOUT),
             i64::MAX
         );
         assert!(test.hub.settle(b, 5));
         test.put(&["b"]);
         test.hub.process();
-        assert_eq!(
-            test.hub
-                .oldest_unread(later + HISTORY_READER_TIMEOUT, HISTORY_READER_TIMEOUT),
-            5
-        );
+        assert_eq!(test.hub.oldest_unread(later + HISTORY_READER_TIMEOUT), 5);
     }
 
     #[test]
