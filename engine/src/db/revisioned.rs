@@ -512,10 +512,7 @@ impl Revisioned {
             position += 1;
             match failures.enter(position) {
                 Some(detour) => txn.apply_detour(&command, detour, true)?,
-                None => {
-                    txn.check_replayed(&command)?;
-                    txn.apply_silent(&command)?
-                }
+                None => txn.apply_replayed(&command, &Default::default(), false)?,
             };
             Ok(())
         })?;

@@ -308,6 +308,7 @@ impl Store {
             rules: EntryRules::newest(),
             as_etcd: false,
             passes_lost_leases: false,
+            keeps_marks: false,
             put_bytes: 0,
             counts: OperationCounts::default(),
         };

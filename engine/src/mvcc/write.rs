@@ -8,7 +8,6 @@
 
 use varve_types::{Action, ApiError, KeyValue, NodePut, PutRequest};
 
-use super::damage::LOST;
 use super::deletion::{DeletionLimits, MaskedBatch, PackedPeeks, Recount, Survey};
 use super::entries::{complete_if_intact, decode, has_metadata, whole_unless};
 use super::entry_rules::EntryRules;
@@ -70,8 +69,7 @@ struct PreparedVersion<'k> {
 
 impl<'b> OldVersion<'b> {
     fn find(batch: &'b dyn Batch, key: &[u8], needs_value: bool) -> Result<Option<Self>> {
-        let is_replaceable = |found: &Peek<'_>| found.length == LOST.len() && !needs_value;
-        let Some(found) = batch.peek(LATEST, key)?.filter(|it| !is_replaceable(it)) else {
+        let Some(found) = batch.peek(LATEST, key)? else {
             let tombstone = batch.get(DEAD, key)?;
             return Ok(tombstone.map(|bytes| Self {
                 found: Peek::whole(bytes),
@@ -189,7 +187,7 @@ fn new_fields<'a>(
 }
 
 /// Overrides for the fields of a new version that its put request does not determine.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Special<'k> {
     /// The action that etcd's v2 API reports for this change.
     pub(super) action: Action,
@@ -222,6 +220,8 @@ pub(super) struct BatchWriter<'b> {
     pub(super) as_etcd: bool,
     /// Whether a key may leave a lease whose entry is damaged. Only a detour of a sole member sets this.
     pub(super) passes_lost_leases: bool,
+    /// Whether a put must not replace the mark of a lost key, because it first ran when that key was readable.
+    pub(super) keeps_marks: bool,
     /// Bytes of the keys and values that the batch has put.
     pub(super) put_bytes: u64,
     pub(super) counts: OperationCounts,
@@ -342,14 +342,19 @@ impl BatchWriter<'_> {
         Ok(prev_kv)
     }
 
-    fn write_version(
+    pub(super) fn write_version(
         &mut self,
         put: &PutRequest<'_>,
         special: Special<'_>,
         budget: &mut ReplyBudget,
     ) -> Result<Option<KeyValue>> {
         let modified = self.next_revision();
-        let prepared = self.prepare_version(put, special, modified, budget)?;
+        let prepared = match self.prepare_version(put, special, modified, budget) {
+            Err(error) if error.is_damage() && self.can_replace_mark(put) => {
+                return self.replace_mark(put, special, budget);
+            }
+            prepared => prepared?,
+        };
         let logged = self.store_version(put.key, modified, &prepared)?;
         self.count_change(logged, prepared.hash, prepared.usage);
         self.counts.puts += 1;

@@ -381,13 +381,14 @@ impl<'a> ApplyBatch<'a> {
         values: &CompressedValues<'_>,
         is_awaited: bool,
     ) -> Result<Reply, RaftError> {
-        if self.is_replayed {
-            txn.check_replayed(command)?;
-        }
         let spare = txn.bytes_in_use() - self.counted_bytes(txn);
         txn.limit_bytes(self.members().max_bytes().saturating_add(spare));
         txn.follow(self.members().cluster_version());
-        let reply = txn.apply_with(command, values, is_awaited)?;
+        let reply = if self.is_replayed {
+            txn.apply_replayed(command, values, is_awaited)?
+        } else {
+            txn.apply_with(command, values, is_awaited)?
+        };
         if reply.result.is_ok() {
             self.notices.count(command);
         }

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | to a key that is lost | the key stays lost |
 //! | to another key, without a condition | it is applied |
-//! | to another key, under a condition | the key is marked as [`LOST`], until it is put or deleted |
+//! | to another key, under a condition | the key is marked as [`LOST`], until a put after the replay |
 //!
 //! Such a command takes a revision even if nothing of it is left, so that later commands get their
 //! former revisions. For a deletion or a condition on a lost key, and for a put with a lost lease,
@@ -19,7 +19,7 @@ use varve_types::{
     Action, ApiError, Command, KeyRange, NodePut, PutRequest, RequestOp, TxnRequest,
 };
 
-use super::{LOST, unless_damaged};
+use super::{Guesses, LOST, unless_damaged};
 use crate::backend::{Backend, keys_around, successor};
 use crate::mvcc::entries::{decode, has_metadata, peek};
 use crate::mvcc::error::Result;
@@ -105,6 +105,7 @@ impl WriteTxn<'_> {
         let mut way = Way {
             backend: self.backend,
             writer: &mut self.writer,
+            guesses: self.guesses,
             is_certain: detour == Detour::Partly,
             is_replayed,
         };
@@ -136,6 +137,7 @@ impl WriteTxn<'_> {
 struct Way<'w, 'b> {
     backend: &'w dyn Backend,
     writer: &'w mut BatchWriter<'b>,
+    guesses: &'w mut Guesses,
     /// Whether the next writes are known to have happened.
     is_certain: bool,
     is_replayed: bool,
@@ -165,6 +167,7 @@ impl Way<'_, '_> {
             && is_readable(writer, put.key)?
             && was_accepted(writer, put);
         if !is_possible {
+            self.guesses.leases.insert(put.lease);
             return self.mark(put.key);
         }
         let budget = &mut ReplyBudget::new(&writer.state, false, 0);
@@ -214,7 +217,7 @@ impl Way<'_, '_> {
         if unless_damaged(lease::is_stored(&*self.writer.batch, id))? == Some(true) {
             self.writer.set_lease(id, None)?;
         }
-        if self.is_replayed && !from.is_empty() {
+        if self.is_replayed && (!from.is_empty() || self.guesses.leases.contains(&id)) {
             self.take_revision()?;
         }
         Ok(())
@@ -233,9 +236,11 @@ impl Way<'_, '_> {
         self.writer.survey = Default::default();
         self.writer.settle(key)?;
         // The hash, the sizes and the leases then do without the key, so a later write can replace the mark.
-        if is_readable(self.writer, key)? {
+        if let Some(lease) = lease_of(self.writer, key)? {
+            self.guesses.leases.insert(lease);
             self.remove(key, Action::Silent)?;
         }
+        self.guesses.has_marks = true;
         self.writer.batch.put(LATEST, key, LOST)?;
         self.take_revision()
     }
@@ -253,13 +258,17 @@ impl Way<'_, '_> {
     }
 }
 
-/// Returns whether a write can read the fields of `key`, or can replace its mark.
-fn is_readable(writer: &BatchWriter<'_>, key: &[u8]) -> Result<bool> {
-    let fields = || match peek(&*writer.batch, LATEST, key, has_metadata)? {
-        Some(found) if found.length > LOST.len() => decode(LATEST, key, &found.bytes).map(drop),
-        _ => Ok(()),
+/// Returns the lease of `key`, which is 0 if there is no such key. Returns `None` if the key is lost.
+fn lease_of(writer: &BatchWriter<'_>, key: &[u8]) -> Result<Option<i64>> {
+    let lease = || match peek(&*writer.batch, LATEST, key, has_metadata)? {
+        Some(found) => decode(LATEST, key, &found.bytes).map(|record| record.lease),
+        None => Ok(0),
     };
-    Ok(unless_damaged(fields())?.is_some())
+    unless_damaged(lease())
+}
+
+fn is_readable(writer: &BatchWriter<'_>, key: &[u8]) -> Result<bool> {
+    Ok(lease_of(writer, key)?.is_some())
 }
 
 /// Returns whether `put` was valid. The keys of a lease prove that it exists, if its own entry is lost.

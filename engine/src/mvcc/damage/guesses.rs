@@ -3,6 +3,7 @@
 //! If such a command wrote nothing before the crash, all later revisions are now one too high. A later
 //! condition on a revision may then have another result than its client was told.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use varve_types::{
@@ -10,24 +11,42 @@ use varve_types::{
 };
 
 use crate::backend::{Peek, Read};
-use crate::mvcc::LATEST;
 use crate::mvcc::entries::{decode, has_fields, key_value, peek_range, whole_unless};
 use crate::mvcc::error::{MvccError, Result};
-use crate::mvcc::store::WriteTxn;
+use crate::mvcc::store::{Reply, WriteTxn};
+use crate::mvcc::{CompressedValues, LATEST, LEASED};
 
-/// The guessed revisions, in ascending order.
+/// What the replay since the store was opened does not know.
 #[derive(Debug, Default)]
-pub(in crate::mvcc) struct Guesses(Vec<i64>);
+pub(in crate::mvcc) struct Guesses {
+    /// The guessed revisions, in ascending order.
+    revisions: Vec<i64>,
+    /// The leases that may have had lost keys. Their end takes a revision even if they have no other.
+    pub(super) leases: BTreeSet<i64>,
+    /// Whether a key was marked as lost.
+    pub(super) has_marks: bool,
+}
 
 impl Guesses {
     /// Adds `revision`. It replaces the guesses of a batch that was dropped.
     pub(super) fn add(&mut self, revision: i64) {
-        self.0.truncate(self.count_before(revision));
-        self.0.push(revision);
+        self.revisions.truncate(self.count_before(revision));
+        self.revisions.push(revision);
     }
 
     fn count_before(&self, revision: i64) -> usize {
-        self.0.partition_point(|guess| *guess < revision)
+        self.revisions.partition_point(|guess| *guess < revision)
+    }
+
+    fn check_leases(&self, ids: &[i64]) -> Result<()> {
+        match ids.iter().find(|id| self.leases.contains(id)) {
+            Some(id) => Err(MvccError::damaged(
+                LEASED,
+                &id.to_be_bytes(),
+                "it has lost keys",
+            )),
+            None => Ok(()),
+        }
     }
 
     fn check_txn(&self, read: &dyn Read, txn: &TxnRequest<'_>) -> Result<()> {
@@ -71,18 +90,29 @@ impl Guesses {
 }
 
 impl WriteTxn<'_> {
-    /// Checks a command of the replay after a crash, before it is applied.
+    /// Applies a command of the replay after a crash, like [`WriteTxn::apply_with`].
     ///
     /// # Errors
-    /// Reports damage if a [detour](WriteTxn::apply_detour) may have moved a revision that the
-    /// command compares. The command then needs a detour too.
-    #[inline]
-    pub fn check_replayed(&self, command: &Command<'_>) -> Result<()> {
+    /// Also reports damage if the command's result depends on an earlier [detour](WriteTxn::apply_detour).
+    /// The command then needs a detour too.
+    pub fn apply_replayed(
+        &mut self,
+        command: &Command<'_>,
+        values: &CompressedValues<'_>,
+        wants_keys: bool,
+    ) -> Result<Reply> {
+        let guesses = &*self.guesses;
         match command {
-            Command::Txn(txn) if !self.guesses.0.is_empty() => {
-                self.guesses.check_txn(&*self.writer.batch, txn)
+            Command::Txn(txn) if !guesses.revisions.is_empty() => {
+                guesses.check_txn(&*self.writer.batch, txn)?;
             }
-            _ => Ok(()),
+            Command::LeaseRevoke(revoke) => guesses.check_leases(&[revoke.id])?,
+            Command::LeaseExpire(expire) => guesses.check_leases(&expire.ids)?,
+            _ => {}
         }
+        self.writer.keeps_marks = guesses.has_marks;
+        let reply = self.apply_with(command, values, wants_keys);
+        self.writer.keeps_marks = false;
+        reply
     }
 }

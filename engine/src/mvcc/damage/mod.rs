@@ -17,6 +17,7 @@
 
 mod detour;
 mod guesses;
+mod marks;
 mod mend;
 mod rescue;
 

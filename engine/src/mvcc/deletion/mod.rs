@@ -45,7 +45,6 @@ use varve_types::{Action, DeleteRangeResponse, KeyRange};
 
 use self::one_key::Deletion;
 use self::piece::Piece;
-use super::damage::LOST;
 use super::entries::{complete_if_intact, decode, has_metadata, peek_scan, scan, whole_unless};
 use super::error::{MvccError, Result};
 use super::events::event_of;
@@ -85,12 +84,6 @@ impl BatchWriter<'_> {
         budget: &mut ReplyBudget,
     ) -> Result<DeleteRangeResponse> {
         self.counts.deletions += 1;
-        // The history has the deletion of a key that is marked as lost.
-        if let KeyRange::One(key) = range
-            && (self.batch.peek(LATEST, key)?).is_some_and(|it| it.length == LOST.len())
-        {
-            self.batch.delete(LATEST, key)?;
-        }
         let prev_kv = prev_kv && budget.wanted;
         let first_sub = self.changes;
         let mut prev_kvs = Vec::new();

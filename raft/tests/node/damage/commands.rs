@@ -2,8 +2,8 @@
 
 use varve_engine::mvcc::SnapshotSource;
 use varve_types::{
-    ApiError, Command, Compare, CompareTarget, DeleteRangeRequest, KeyRange, PutRequest, RequestOp,
-    TxnRequest,
+    ApiError, Command, Compare, CompareTarget, DeleteRangeRequest, KeyRange, LeaseGrantRequest,
+    LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
 };
 
 use super::stores::{Damaged, Kind, Open};
@@ -124,6 +124,8 @@ fn after_a_replay_over_a_lost_leaf_each_key_has_its_acknowledged_value_or_fails(
     let overwrite = txn(Vec::new(), vec![put(&keys[5])]);
     store.apply(&overwrite).unwrap();
     assert_eq!(store.get(&keys[5]), has(b"new"));
+    let while_lost = store.view().unwrap().get_at(&keys[5], 1004, |_| ());
+    assert!(while_lost.unwrap_err().is_damage());
 }
 
 #[test]
@@ -153,6 +155,56 @@ fn a_replayed_write_is_not_dropped_because_a_guessed_revision_has_moved_its_cond
         let store = kind.open(killed.path());
         assert_eq!(store.get(&keys[1]), Err(Damaged));
         assert_eq!(store.get(&keys[2]).unwrap().unwrap(), b"old");
+    }
+}
+
+#[test]
+fn no_replayed_write_after_that_of_a_lost_key_is_dropped_silently() {
+    const LEASE: i64 = 7;
+    let [lost, marked, last] = [0, 700, 800].map(key);
+    let leased = PutRequest {
+        lease: LEASE,
+        ..PutRequest::new(&marked, b"leased")
+    };
+    let next_writes = [
+        Command::DeleteRange(DeleteRangeRequest::key(&marked)),
+        Command::LeaseRevoke(LeaseRevokeRequest { id: LEASE }),
+        command(&marked, b"plain"),
+    ];
+    for (kind, next) in [Kind::Member, Kind::Db]
+        .into_iter()
+        .flat_map(|kind| next_writes.iter().map(move |next| (kind, next)))
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let store = kind.open(dir.path());
+        for number in 0..=LAST {
+            store.apply(&command(&key(number), b"old")).unwrap();
+        }
+        let grant = LeaseGrantRequest {
+            id: LEASE,
+            ttl: 600,
+        };
+        store.apply(&Command::LeaseGrant(grant)).unwrap();
+        store.checkpoint();
+        let leaf = pages::first_leaf(&kind.store_file(dir.path()), 1);
+        let has = |key, target| vec![Compare::equal(key, target)];
+        for command in [
+            txn(
+                has(&lost, CompareTarget::Version(1)),
+                vec![RequestOp::Put(leased)],
+            ),
+            next.clone(),
+            command(&last, b"between"),
+            txn(has(&last, CompareTarget::Mod(1004)), vec![put(&last)]),
+        ] {
+            store.apply(&command).unwrap();
+        }
+        let killed = copy_of(dir.path());
+        pages::zero(&kind.store_file(killed.path()), leaf);
+
+        let store = kind.open(killed.path());
+        assert_eq!(store.get(&marked), Err(Damaged), "{next:?}");
+        assert_eq!(store.get(&last).unwrap().unwrap(), b"new", "{next:?}");
     }
 }
 
