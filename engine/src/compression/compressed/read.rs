@@ -51,6 +51,7 @@ pub(super) enum Shape {
     },
     Shared {
         length: usize,
+        base: BaseId,
     },
     /// Encoded in a way that neither has a base nor makes one.
     Other {
@@ -67,7 +68,7 @@ impl Shape {
         let (Self::AsItIs { length }
         | Self::Packed { length, .. }
         | Self::Delta { length, .. }
-        | Self::Shared { length }
+        | Self::Shared { length, .. }
         | Self::Other { length }) = self;
         length
     }
@@ -75,7 +76,7 @@ impl Shape {
     /// Returns the length of a value that has a base, and 0 for any other.
     pub(super) fn delta_length(self) -> usize {
         match self {
-            Self::Delta { length, .. } | Self::Shared { length } => length,
+            Self::Delta { length, .. } | Self::Shared { length, .. } => length,
             _ => 0,
         }
     }
@@ -167,6 +168,7 @@ impl<T: Deref<Target: Read>> Compressed<T> {
             },
             Body::Shared(delta) => Shape::Shared {
                 length: delta.length,
+                base: delta.base,
             },
         })
     }

@@ -15,8 +15,8 @@ use std::ops::Bound::{Excluded, Included};
 use bytes::Bytes;
 
 use super::bases::{self, BaseId};
-use super::{Layer, OWN_TREE, form};
-use crate::backend::{Bounds, Read, Result};
+use super::{Layer, OWN_TREE, corrupt, form};
+use crate::backend::{Bounds, Direction, Read, Result, break_if};
 use crate::compression::{delta, frame};
 use crate::varint;
 
@@ -31,7 +31,7 @@ const MAX_ANCESTORS: u8 = 4;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SharedDelta<'s> {
     pub(super) length: usize,
-    base: BaseId,
+    pub(super) base: BaseId,
     checksum: u32,
     pub(super) bytes: &'s [u8],
 }
@@ -63,6 +63,34 @@ impl<'s> SharedDelta<'s> {
         }
         Ok(delta::apply(base, self.bytes, self.length, out))
     }
+}
+
+/// Returns the keys of the base `id` and of its copy.
+pub(super) fn keys_of(id: BaseId) -> [[u8; 9]; 2] {
+    [PREFIX, COPY_PREFIX].map(|prefix| bases::prefixed(prefix, id))
+}
+
+/// Returns up to `most` bases below the id `end`, newest first. Each has the id of its parent, or 0.
+pub(super) fn newest_below(
+    read: &(impl Read + ?Sized),
+    end: BaseId,
+    most: usize,
+) -> Result<Vec<(BaseId, BaseId)>> {
+    let end = bases::prefixed(PREFIX, end);
+    let bounds = (KEYS.0, Excluded(&end[..]));
+    let mut found = Vec::new();
+    read.scan(
+        OWN_TREE,
+        bounds,
+        Direction::Backward,
+        &mut |key, mut stored| {
+            let id = key[1..].try_into().ok().map(BaseId::from_be_bytes);
+            found.push(id.zip(varint::take(&mut stored)));
+            break_if(found.len() >= most)
+        },
+    )?;
+    let found: Option<_> = found.into_iter().collect();
+    found.ok_or_else(|| corrupt("a base is invalid"))
 }
 
 /// Splits the result of [`load`] into the base and its checksum.

@@ -24,7 +24,7 @@ use rustc_hash::FxHashMap;
 use super::bases::{self, BaseId, NO_BASE};
 use super::ledger::Ledger;
 use super::read::{Compressed, Shape};
-use super::{OWN_TREE, corrupt};
+use super::{OWN_TREE, corrupt, shared_bases};
 use crate::backend::{
     Batch, Direction, MAX_TREES, Result, TreeId, break_if, break_on_error, first_key,
 };
@@ -69,7 +69,10 @@ impl Marks {
     pub(super) fn keep(&mut self, shape: Shape) {
         match shape {
             Shape::Delta { base, .. } => self.add(base),
-            Shape::Shared { .. } => self.keeps_shared = true,
+            Shape::Shared { base, .. } => {
+                self.keeps_shared = true;
+                self.add(base);
+            }
             _ => {}
         }
     }
@@ -94,6 +97,8 @@ impl Marks {
 pub(super) struct Findings {
     /// The bases that no value refers to.
     pub(super) unused: Vec<BaseId>,
+    /// The shared bases that neither a value nor another base refers to.
+    pub(super) unused_shared: Vec<BaseId>,
     /// The values to encode again, in order.
     pub(super) stale: Vec<(TreeId, Vec<u8>, Shape)>,
 }
@@ -107,6 +112,8 @@ pub(super) struct Place {
     span: Option<(Vec<u8>, Vec<u8>)>,
     /// The bases from this id on were visited, or are newer than the sweep.
     bases_from: BaseId,
+    /// The same for the shared bases, which are visited first.
+    shared_from: BaseId,
     /// The ledger as it was when the sweep started.
     before: Ledger,
     pub(super) kept_bytes: u64,
@@ -135,6 +142,7 @@ impl Place {
             position: 0,
             span: None,
             bases_from: ledger.next_id,
+            shared_from: ledger.next_id,
             before: *ledger,
             kept_bytes: 0,
             adds_headers,
@@ -161,7 +169,13 @@ impl Place {
             self.mark(store, marks, &mut budget, &mut findings)?;
         }
         // A stale value that cannot be encoded again still marks its base.
-        if budget > 0 && findings.stale.is_empty() {
+        if budget == 0 || !findings.stale.is_empty() {
+            return Ok(findings);
+        }
+        // If no value needs a shared base, the end of the sweep removes them all at once.
+        if marks.erases && marks.keeps_shared && self.shared_from > 0 {
+            findings.unused_shared = self.visit_shared_bases(store, marks, budget)?;
+        } else {
             findings.unused = self.visit_bases(store, marks, budget)?;
         }
         Ok(findings)
@@ -230,6 +244,27 @@ impl Place {
             self.position += 1;
         }
         Ok(())
+    }
+
+    /// Like [`Place::visit_bases`], and marks the parent of each marked base. On a nearly full disk, the
+    /// others make room for the next sweep.
+    fn visit_shared_bases(
+        &mut self,
+        store: &Store<'_>,
+        marks: &mut Marks,
+        budget: usize,
+    ) -> Result<Vec<BaseId>> {
+        let found = shared_bases::newest_below(&*store.inner, self.shared_from, budget)?;
+        self.shared_from = found.last().map_or(0, |(id, _)| *id);
+        let mut unused = Vec::new();
+        for (id, parent) in found {
+            if marks.has(id) {
+                marks.add(parent);
+            } else {
+                unused.push(id);
+            }
+        }
+        Ok(unused)
     }
 
     /// Visits up to `budget` bases, newest first. Returns those that are not marked.

@@ -103,3 +103,42 @@ fn no_damage_of_a_shared_delta_or_its_base_gives_a_wrong_value() {
         }
     }
 }
+
+#[test]
+fn a_vacuum_that_cannot_convert_all_values_removes_the_shared_bases_that_none_needs() {
+    let disk = SimDisk::new();
+    let bench = older_store(&disk);
+    let (parent, child) = (object(1, 0), object(1, 1));
+    change(&*bench.engine, |batch| {
+        let bases = [
+            (2, samples::base(&parent, false, None)),
+            (3, samples::base(&object(2, 0), false, None)),
+            (4, samples::base(&child, false, Some((2, &parent)))),
+        ];
+        for (id, stored) in bases {
+            (batch.put(OWN_TREE, &samples::key(id, false), &stored)).unwrap();
+        }
+        let value = samples::value(&object(1, 2), 4, &child);
+        batch.put(NEWEST, b"child", &value).unwrap();
+        let ledger = Ledger::load(batch).unwrap().unwrap();
+        Ledger {
+            next_id: 5,
+            ..ledger
+        }
+        .store(batch)
+        .unwrap();
+    });
+    disk.set_capacity(Some(disk.used_bytes()));
+    bench.vacuum();
+    assert_eq!(bench.store.value_stats().unerased, Some(Unerased::NoRoom));
+    let stored = bench.engine.snapshot().unwrap();
+    let has = |id| {
+        stored
+            .get(OWN_TREE, &samples::key(id, false))
+            .unwrap()
+            .is_some()
+    };
+    assert_eq!([1, 2, 3, 4].map(has), [true, true, false, true]);
+    assert_whole(&bench);
+    assert_eq!(bench.reopened().get(b"child").unwrap(), object(1, 2));
+}

@@ -90,7 +90,11 @@ impl CompressedBatch<'_> {
             findings => findings?,
         };
         let keeps_shared = sweep.marks.keeps_shared;
-        let Findings { stale, unused } = findings;
+        let Findings {
+            stale,
+            unused,
+            unused_shared,
+        } = findings;
         for (tree, key, shape) in stale {
             place.adds_headers &= self.encode_again(tree, &key, shape)?;
         }
@@ -99,6 +103,10 @@ impl CompressedBatch<'_> {
             self.store.inner.delete(OWN_TREE, &bases::key_of(id))?;
             self.store.layer.cache.remove(id);
             self.removed_bases += 1;
+        }
+        for key in unused_shared.into_iter().flat_map(shared_bases::keys_of) {
+            self.store.inner.use_reserve();
+            self.removed_bases += u64::from(self.store.inner.delete(OWN_TREE, &key)?);
         }
         let has_ended = place.is_end();
         if has_ended {
