@@ -18,16 +18,12 @@ mod store {
 
     fn methods() {
         let _ = (
-            Db::put,
-            Db::delete,
             Db::txn,
             Db::compact,
             Db::apply,
             Db::write,
             Db::submit,
             Db::view,
-            Db::get,
-            Db::get_at,
             Db::range,
             Db::revision,
             Db::checkpoint,
@@ -46,11 +42,8 @@ mod store {
         let _ = (Keys::as_range,);
         let _ = (
             Kv::begin_write,
-            Kv::put,
-            Kv::delete,
             Kv::write,
             Kv::submit,
-            Kv::get,
             Kv::snapshot,
             Kv::iter,
             Kv::checkpoint,
@@ -66,7 +59,6 @@ mod store {
             KvSnapshot::open_table,
             KvSnapshot::list_tables,
             KvSnapshot::iter,
-            KvSnapshot::get,
             KvSnapshot::len,
             KvSnapshot::is_empty,
             KvSnapshot::first,
@@ -74,14 +66,11 @@ mod store {
         );
         let _ = (Pending::<()>::wait, Pending::<()>::is_done);
         let _ = (
-            Table::get,
             Table::iter,
             Table::len,
             Table::is_empty,
             Table::first,
             Table::last,
-            Table::put,
-            Table::delete,
             Table::pop_first,
             Table::pop_last,
         );
@@ -92,10 +81,6 @@ mod store {
         );
         let _ = (
             WriteBatch::new,
-            WriteBatch::put,
-            WriteBatch::delete,
-            WriteBatch::put_in,
-            WriteBatch::delete_in,
             WriteBatch::len,
             WriteBatch::is_empty,
             WriteBatch::bytes,
@@ -119,6 +104,20 @@ mod store {
             table.range("a"..),
         );
         let _ = WriteBatch::new().delete_range("a".."b");
+    }
+
+    fn methods_with_keys(db: Db, kv: Kv, table: &mut Table, batch: &mut WriteBatch, key: &[u8]) {
+        let _ = (
+            db.put(key, key),
+            db.delete(key),
+            db.get(key),
+            db.get_at(key, 1),
+        );
+        let _ = (kv.put(key, key), kv.delete(key), kv.get(key));
+        let _ = kv.snapshot().unwrap().get(key);
+        let _ = (table.put(key, key), table.delete(key), table.get(key));
+        let _ = (batch.put(key, key), batch.delete(key));
+        let _ = (batch.put_in("", key, key), batch.delete_in("", key));
     }
 
     fn options(it: Options) {

@@ -22,21 +22,21 @@ impl Contender for Kv {
     }
 
     fn insert(&self, mut entries: impl Iterator<Item = (Key, Value)>) -> AnyResult {
-        let put = |table: &mut Table<'_>| entries.try_for_each(|it| table.put(&it.0, &it.1));
+        let put = |table: &mut Table<'_>| entries.try_for_each(|it| table.put(it.0, it.1));
         Ok(change(self, put)?.commit()?)
     }
 
     fn insert_few(&self, entries: impl Iterator<Item = (Key, Value)>) -> AnyResult {
         let mut batch = WriteBatch::new();
         for (key, value) in entries {
-            batch.put(&key, &value)?;
+            batch.put(key, value)?;
         }
         Ok(self.write(&batch)?)
     }
 
     fn insert_unsynced(&self, entries: impl Iterator<Item = (Key, Value)>) -> AnyResult {
         for (key, value) in entries {
-            change(self, |table| table.put(&key, &value))?.commit_unsynced()?;
+            change(self, |table| table.put(key, value))?.commit_unsynced()?;
         }
         Ok(())
     }
@@ -53,7 +53,7 @@ impl Contender for Kv {
     fn get(&self, keys: impl Iterator<Item = Key>, mut see: impl FnMut(&[u8])) -> AnyResult {
         let snapshot = self.snapshot()?;
         for key in keys {
-            see(&snapshot.get(&key)?.ok_or("a key is missing")?);
+            see(&snapshot.get(key)?.ok_or("a key is missing")?);
         }
         Ok(())
     }
@@ -72,7 +72,7 @@ impl Contender for Kv {
     }
 
     fn remove(&self, mut keys: impl Iterator<Item = Key>) -> AnyResult {
-        let delete = |table: &mut Table<'_>| keys.try_for_each(|key| table.delete(&key).map(drop));
+        let delete = |table: &mut Table<'_>| keys.try_for_each(|key| table.delete(key).map(drop));
         Ok(change(self, delete)?.commit()?)
     }
 
