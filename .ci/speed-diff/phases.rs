@@ -2,6 +2,7 @@
 //!
 //! The same source is compiled with the engines of both commits, so it uses only the calls of
 //! release 0.3.0. It shows what an existing program notices when it updates the engine.
+#![allow(clippy::needless_borrows_for_generic_args)]
 
 #[path = "../../bench/src/random.rs"]
 #[allow(dead_code, unreachable_pub)]

@@ -480,7 +480,7 @@ fn verify_history(db: &Db, told: &Told, compacted: i64, place: &str) {
             continue;
         }
         // A compaction may have succeeded without being reported.
-        if let Ok(found) = db.get_at(&last_key(writer), *revision) {
+        if let Ok(found) = db.get_at(last_key(writer), *revision) {
             let found = found.map(|kv| kv.value);
             let expected = number.to_string().into_bytes();
             assert_eq!(found, Some(expected), "{place}: {writer} at {revision}");

@@ -398,7 +398,7 @@ mod tests {
         let refused = [
             batch.put(b"", b"x"),
             batch.delete(b""),
-            batch.put(&[7; MAX_KEY_BYTES + 1], b"x"),
+            batch.put([7; MAX_KEY_BYTES + 1], b"x"),
             batch.delete_range(KeyRange::One(b"")),
         ];
         for refused in refused {

@@ -18,7 +18,7 @@ fn a_backup_during_writes_has_only_complete_transactions() {
         let transaction = kv.begin_write().unwrap();
         for name in ["", "table"] {
             let mut table = transaction.open_table(name).unwrap();
-            table.put(b"number", &number.to_be_bytes()).unwrap();
+            table.put(b"number", number.to_be_bytes()).unwrap();
         }
         transaction.commit().unwrap();
     };
@@ -64,7 +64,7 @@ fn a_backup_opens_as_a_writable_store_that_includes_old_revisions() {
     let mut compressed = options();
     compressed.backend.compression = Compression::Lz4;
     let db = db_with(&SimDisk::new(), compressed).unwrap();
-    let first = db.put(b"key", &[1; 9000]).unwrap();
+    let first = db.put(b"key", [1; 9000]).unwrap();
     let second = db.put(b"key", b"second").unwrap();
     let to = folder.path().join("copy");
     db.backup(&to).unwrap();
@@ -72,7 +72,7 @@ fn a_backup_opens_as_a_writable_store_that_includes_old_revisions() {
 
     let copy = Db::open(&to, options()).unwrap();
     assert_eq!(value(&copy, b"key").unwrap(), b"second");
-    assert_eq!(copy.put(b"new", &[2; 200_000]).unwrap(), second + 1);
+    assert_eq!(copy.put(b"new", [2; 200_000]).unwrap(), second + 1);
     drop(copy);
     let copy = Db::open(&to, options()).unwrap();
     assert_eq!(
@@ -92,6 +92,6 @@ fn the_memory_engine_rejects_backups_and_values_too_large_for_the_log() {
     };
     let kv = Kv::open(folder.path().join("store"), memory).unwrap();
     assert!(kv.backup(folder.path().join("copy")).is_err());
-    assert!(kv.put(b"large", &vec![0; 5 << 20]).is_err());
+    assert!(kv.put(b"large", vec![0; 5 << 20]).is_err());
     assert_eq!(kv.get(b"large").unwrap(), None);
 }

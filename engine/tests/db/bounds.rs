@@ -26,7 +26,7 @@ fn checkpoints_bound_the_log() {
         let mut batch = WriteBatch::new();
         // The keys are spread over the whole tree, so that a checkpoint has work to do.
         let key = number.wrapping_mul(0x9e37_79b9).to_be_bytes();
-        batch.put(&key, &[0; 2000]).unwrap();
+        batch.put(key, [0; 2000]).unwrap();
         drop(db.submit(&batch).unwrap());
         let start = stats.start_lsn.load(Ordering::Relaxed);
         longest = longest.max(stats.end_lsn.load(Ordering::Relaxed) - start);
@@ -54,7 +54,7 @@ fn writers_wait_while_the_log_is_too_long_and_fail_if_the_store_stops() {
         path_contains: "tree.btree".to_owned(),
         errno: 5,
     });
-    let failed = (0..1000u32).find_map(|number| db.put(&number.to_be_bytes(), &[0; 500]).err());
+    let failed = (0..1000u32).find_map(|number| db.put(number.to_be_bytes(), [0; 500]).err());
     let error = failed.expect("the log can't grow for ever").to_string();
     assert!(error.contains("tree.btree"), "{error}");
     // Reads keep working, and every later write is rejected with the reason.
@@ -69,7 +69,7 @@ fn a_failed_log_stops_the_store_and_loses_nothing_acknowledged() {
     let disk = SimDisk::new();
     let db = db_with(&disk, options()).unwrap();
     for number in 0..10u8 {
-        db.put(&[number], &[number; 100]).unwrap();
+        db.put([number], [number; 100]).unwrap();
     }
     disk.inject(Fault {
         on: FaultOn::Sync,
@@ -106,7 +106,7 @@ fn submitted_but_unfinished_batches_stay_within_max_in_flight_bytes() {
     let db = db_with(&disk, options).unwrap();
     let mut batch = WriteBatch::new();
     for number in 0..20u8 {
-        batch.put(&[number], &[0; 1000]).unwrap();
+        batch.put([number], [0; 1000]).unwrap();
     }
     let mut pending = std::collections::VecDeque::new();
     for _ in 0..100 {
@@ -119,7 +119,7 @@ fn submitted_but_unfinished_batches_stay_within_max_in_flight_bytes() {
     }
     // A batch that is larger than the limit is still accepted, on its own.
     let mut large = WriteBatch::new();
-    large.put(b"large", &vec![1; 2 * most]).unwrap();
+    large.put(b"large", vec![1; 2 * most]).unwrap();
     db.write(&large).unwrap();
     db.check().unwrap();
 }
@@ -133,6 +133,6 @@ fn a_batch_larger_than_max_log_bytes_does_not_block_the_next_batch() {
     };
     let db = db_with(&SimDisk::new(), options).unwrap();
     for revision in 2..6 {
-        assert_eq!(db.put(b"key", &[0; 100_000]).unwrap(), revision);
+        assert_eq!(db.put(b"key", [0; 100_000]).unwrap(), revision);
     }
 }

@@ -155,7 +155,7 @@ fn every_write_method_compresses_its_values() {
     let transaction = kv.begin_write().unwrap();
     for key in 0..5 {
         let mut table = transaction.open_table("named").unwrap();
-        table.put(&[key], &value).unwrap();
+        table.put([key], &value).unwrap();
     }
     transaction.commit().unwrap();
     kv.backup(folder.path().join("copy")).unwrap();
@@ -207,7 +207,7 @@ fn compressed_values_are_stored_as_their_golden_bytes() {
     );
     let kv = Kv::open(dir, options(Compression::Lz4)).unwrap();
     assert_eq!(kv.get(b"old").unwrap().unwrap(), [b'a'; 1024]);
-    kv.put(b"long", &[b'a'; 1024]).unwrap();
+    kv.put(b"long", [b'a'; 1024]).unwrap();
     kv.put(b"short", b"\x80abc").unwrap();
     kv.put(b"tag", TAG).unwrap();
     kv.close().unwrap();
@@ -244,7 +244,7 @@ fn earlier_releases_reject_the_log_once_a_kv_has_used_compression() {
         let kv = Kv::open(&dir, options(compression)).unwrap();
         // Each put begins a new segment.
         for key in 0..3 {
-            kv.put(&[key], &[7; 100_000]).unwrap();
+            kv.put([key], [7; 100_000]).unwrap();
         }
         let copy = folder.path().join(round.to_string());
         kv.backup(&copy).unwrap();
@@ -262,7 +262,7 @@ fn a_failed_open_does_not_raise_the_format_of_the_log() {
     for round in 0..2 {
         let kv = Kv::open(&dir, options(Compression::None)).unwrap();
         for key in 0..3 {
-            kv.put(&[key], &[round; 100_000]).unwrap();
+            kv.put([key], [round; 100_000]).unwrap();
         }
         kv.close().unwrap();
         versions.push(std::fs::read(&store).unwrap());
@@ -291,7 +291,7 @@ fn earlier_releases_reject_the_log_once_a_db_has_stored_deltas() {
     for (options, format) in rounds {
         let db = Db::open(&dir, options).unwrap();
         for key in 0..3 {
-            db.put(&[key], &[7; 100_000]).unwrap();
+            db.put([key], [7; 100_000]).unwrap();
         }
         db.close().unwrap();
         assert_eq!(log_format(dir.path()), format);
@@ -312,7 +312,7 @@ fn no_power_loss_separates_a_delta_from_its_base() {
     let db = super::db_with(&disk, with_deltas()).unwrap();
     let mut acknowledged = Vec::new();
     for number in 2..120 {
-        db.put(&[number as u8 % 5], &object(number)).unwrap();
+        db.put([number as u8 % 5], object(number)).unwrap();
         acknowledged.push(disk.op_count());
         if number % 25 == 0 {
             db.compact(number - 3).unwrap();
@@ -385,7 +385,7 @@ fn a_range_deletion_counts_the_delta_bases_of_its_values_as_dead_even_after_many
     let entries = (0..5050_u16).map(|key| (key.to_be_bytes(), value(key)));
     kv.load_sorted(entries).unwrap();
     for key in 5000..5050_u16 {
-        kv.put(&key.to_be_bytes(), &value(key)).unwrap();
+        kv.put(key.to_be_bytes(), value(key)).unwrap();
     }
     kv.delete_range(..).unwrap();
     let stats = kv.value_stats();
@@ -398,12 +398,13 @@ fn a_range_deletion_counts_the_delta_bases_of_its_values_as_dead_even_after_many
 #[test]
 fn a_kv_that_is_opened_only_briefly_does_not_accumulate_delta_bases() {
     let dir = tempfile::tempdir().unwrap();
-    for round in 0..12 {
+    for round in 0..16 {
         let kv = Kv::open(&dir, with_deltas()).unwrap();
         let stats = kv.value_stats();
-        assert!(stats.base_bytes < 2 << 20, "round {round}: {stats:?}");
+        // Closing leaves as many dead bytes as live ones, and 1 MiB.
+        assert!(stats.base_bytes < 4 << 20, "round {round}: {stats:?}");
         for key in 0..4 {
-            kv.put(&[key as u8], &unique(round / 2 * 4 + key, 300_000))
+            kv.put([key as u8], unique(round / 2 * 4 + key, 300_000))
                 .unwrap();
         }
         kv.close().unwrap();
@@ -427,7 +428,7 @@ fn a_compaction_counts_the_bases_of_replaced_and_deleted_values_of_any_size_as_d
             let db = super::db_with(&SimDisk::new(), with_deltas()).unwrap();
             let keys = Vec::from_iter((1..=4).map(|key| vec![key; key_bytes]));
             for (seed, key) in (0..).zip(&keys) {
-                db.put(key, &unique(seed, length)).unwrap();
+                db.put(key, unique(seed, length)).unwrap();
             }
             remove(&db, &keys);
             // The vacuum below sweeps the bases. It finds that the history uses all of them, and
@@ -457,7 +458,7 @@ fn a_thread_that_exits_can_write_and_read_deltas_in_a_destructor() {
     impl Drop for Last {
         fn drop(&mut self) {
             for number in [2, 70] {
-                self.0.put(b"last", &object(number)).unwrap();
+                self.0.put(b"last", object(number)).unwrap();
             }
         }
     }
@@ -468,7 +469,7 @@ fn a_thread_that_exits_can_write_and_read_deltas_in_a_destructor() {
     let work = move || {
         // Destructors run in the reverse order of the first uses.
         LAST.with(|last| drop(last.set(Last(own.clone()))));
-        (0..2).for_each(|number| own.put(b"first", &object(number)).unwrap());
+        (0..2).for_each(|number| own.put(b"first", object(number)).unwrap());
     };
     std::thread::spawn(work).join().unwrap();
     assert_eq!(kv.get(b"last").unwrap(), Some(object(70)));

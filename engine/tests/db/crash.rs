@@ -31,10 +31,10 @@ fn write(db: &Db, number: u64, random: &mut Random) -> i64 {
     let mut batch = WriteBatch::new();
     for key in 0..BATCH_KEYS {
         let value = vec![number as u8; 1 + random.below(900)];
-        batch.put(&[b'k', key as u8], &value).unwrap();
+        batch.put([b'k', key as u8], &value).unwrap();
     }
     let own = number.to_be_bytes();
-    batch.put(&own, &own).unwrap();
+    batch.put(own, own).unwrap();
     db.write(&batch).unwrap()
 }
 
@@ -83,7 +83,7 @@ fn visit(disk: &SimDisk, told: &[Told], prefix: usize, seed: u64) {
     assert!(count >= acknowledged, "{place}: {count} of {acknowledged}");
     assert!(count <= acknowledged + 1, "{place}: {count}");
     for key in 0..BATCH_KEYS {
-        let kv = db.get(&[b'k', key as u8]).unwrap();
+        let kv = db.get([b'k', key as u8]).unwrap();
         match (kv, count.checked_sub(1)) {
             (None, None) => {}
             (Some(kv), Some(last)) => {
@@ -102,7 +102,7 @@ fn visit(disk: &SimDisk, told: &[Told], prefix: usize, seed: u64) {
     write(&db, count as u64, &mut Random::new(seed));
     db.close().unwrap();
     let db = db_on(&crashed.crash_now(0)).unwrap();
-    assert!(db.get(&(count as u64).to_be_bytes()).unwrap().is_some());
+    assert!(db.get((count as u64).to_be_bytes()).unwrap().is_some());
     db.check()
         .unwrap_or_else(|error| panic!("{place}: {error}"));
 }

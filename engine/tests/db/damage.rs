@@ -20,7 +20,7 @@ fn key(number: usize) -> Vec<u8> {
 fn puts(numbers: impl IntoIterator<Item = usize>, value: &[u8]) -> WriteBatch {
     let mut batch = WriteBatch::new();
     for number in numbers {
-        batch.put(&key(number), value).unwrap();
+        batch.put(key(number), value).unwrap();
     }
     batch
 }
@@ -51,14 +51,14 @@ fn is_damage(error: &DbError) -> bool {
 fn marked_db(dir: &Path) -> Db {
     let db = Db::open(dir, options()).unwrap();
     db.write(&puts(0..1000, &[1; 200])).unwrap();
-    db.put(&key(1000), &MARKED).unwrap();
+    db.put(key(1000), MARKED).unwrap();
     db.write(&puts(1001..5000, &[1; 200])).unwrap();
     db.checkpoint().unwrap();
     db
 }
 
 fn unreadable(db: &Db) -> Vec<usize> {
-    (0..5000).filter(|it| db.get(&key(*it)).is_err()).collect()
+    (0..5000).filter(|it| db.get(key(*it)).is_err()).collect()
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn bulk_loads_and_large_values_that_bypass_the_log_survive_damage_to_either_meta
         kv.put(b"logged", b"").unwrap();
         kv.checkpoint().unwrap();
         kv.load_sorted([(b"loaded", b"")]).unwrap();
-        kv.put(b"large", &vec![1; 5 << 20]).unwrap();
+        kv.put(b"large", vec![1; 5 << 20]).unwrap();
         kv.backup(&backup).unwrap();
         drop(kv);
         for copy in [store, backup] {
@@ -147,7 +147,7 @@ fn an_older_checkpoint_is_used_only_if_the_log_has_all_later_changes() {
 fn a_write_to_a_damaged_key_does_not_fail_other_writes() {
     let dir = tempfile::tempdir().unwrap();
     let db = marked_db(dir.path());
-    db.put(&key(1000), &[b'L'; 30]).unwrap();
+    db.put(key(1000), [b'L'; 30]).unwrap();
     db.close().unwrap();
     let in_leaf = tree(dir.path()).windows(30).position(|it| it == [b'L'; 30]);
     flip(dir.path(), in_leaf.unwrap());
@@ -163,29 +163,29 @@ fn a_write_to_a_damaged_key_does_not_fail_other_writes() {
 
     let db = Db::open(&dir, options()).unwrap();
     assert_eq!((db.revision(), unreadable(&db)), (5006, damaged));
-    assert_eq!(db.get(&key(4001)).unwrap().unwrap().value, b"new");
-    assert_eq!(db.get(&key(1500)).unwrap().unwrap().value, [1; 200]);
+    assert_eq!(db.get(key(4001)).unwrap().unwrap().value, b"new");
+    assert_eq!(db.get(key(1500)).unwrap().unwrap().value, [1; 200]);
 }
 
 #[test]
 fn a_log_replay_that_hits_damage_loses_only_the_damaged_keys() {
     let dir = tempfile::tempdir().unwrap();
     let db = marked_db(dir.path());
-    db.put(&key(3000), b"before").unwrap();
+    db.put(key(3000), b"before").unwrap();
     db.write(&puts([1000, 2500], b"new")).unwrap();
-    db.put(&key(4000), b"after").unwrap();
+    db.put(key(4000), b"after").unwrap();
     db.delete_range(key(4500)..key(4503)).unwrap();
     let revision = db.revision();
     drop(db);
     flip_in_marked_value(dir.path());
     for open in [Db::open_read_only, Db::open] {
         let db = open(dir.path(), options()).unwrap();
-        let value = |number| db.get(&key(number)).unwrap().map(|kv| kv.value);
+        let value = |number| db.get(key(number)).unwrap().map(|kv| kv.value);
         let expected = [&b"new"[..], b"before", b"after"].map(|it| Some(it.to_vec()));
         assert_eq!([2500, 3000, 4000].map(value), expected);
         assert_eq!((value(4501), db.revision()), (None, revision));
         assert!(
-            db.get(&key(1000))
+            db.get(key(1000))
                 .map_or(true, |kv| kv.unwrap().value == b"new")
         );
         assert!(unreadable(&db).iter().all(|number| *number < 2000));
@@ -220,14 +220,14 @@ fn a_rescue_corrects_a_flipped_bit_in_a_leaf() {
     let store = dir.path().join("store");
     let kv = Kv::open(&store, options()).unwrap();
     kv.write(&puts(0..2000, b"")).unwrap();
-    kv.put(&key(1000), &MARKED[..40]).unwrap();
+    kv.put(key(1000), &MARKED[..40]).unwrap();
     kv.close().unwrap();
     let start = tree(&store).windows(40).position(|it| *it == MARKED[..40]);
     flip(&store, start.unwrap());
     let damaged = tree(&store);
     Kv::rescue(&store, dir.path().join("rescued"), options()).unwrap();
     let copy = Kv::open(dir.path().join("rescued"), options()).unwrap();
-    assert_eq!(copy.get(&key(1000)).unwrap().unwrap(), MARKED[..40]);
+    assert_eq!(copy.get(key(1000)).unwrap().unwrap(), MARKED[..40]);
     assert_eq!(copy.iter().unwrap().count(), 2000);
     assert!(tree(&store) == damaged);
 }
@@ -248,14 +248,14 @@ fn a_put_into_a_corrupt_leaf_fails_instead_of_copying_the_leaf() {
     let dir = tempfile::tempdir().unwrap();
     let kv = Kv::open(&dir, options()).unwrap();
     kv.write(&puts(0..2000, b"")).unwrap();
-    kv.put(&key(1000), &MARKED[..40]).unwrap();
+    kv.put(key(1000), &MARKED[..40]).unwrap();
     kv.checkpoint().unwrap();
     let file = tree(dir.path());
     let start = file.windows(40).position(|it| *it == MARKED[..40]);
     flip(dir.path(), start.unwrap());
-    assert!(is_damage(&kv.put(&key(1001), b"neighbour").unwrap_err()));
-    assert!(is_damage(&kv.get(&key(1000)).unwrap_err()));
-    kv.put(&key(1), b"far away").unwrap();
+    assert!(is_damage(&kv.put(key(1001), b"neighbour").unwrap_err()));
+    assert!(is_damage(&kv.get(key(1000)).unwrap_err()));
+    kv.put(key(1), b"far away").unwrap();
 }
 
 /// Each round flips a bit anywhere in a closed store, writes more, and finishes with or without a
@@ -302,7 +302,7 @@ fn a_store_used_after_damage_returns_correct_data_or_an_error() {
                 break;
             };
             for number in 0..500 {
-                let found = db.get(&key(number)).map(|kv| kv.map(|kv| kv.value));
+                let found = db.get(key(number)).map(|kv| kv.map(|kv| kv.value));
                 let is_right = |found: Option<_>| found.as_ref() == model.get(&number);
                 assert!(found.map_or(true, is_right), "seed {seed}, key {number}");
             }

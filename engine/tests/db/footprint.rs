@@ -38,7 +38,7 @@ fn the_log_grows_with_its_use_and_shrinks_at_the_close() {
     // Segments also keep growing from one open to the next.
     for _ in 0..20 {
         let kv = Kv::open(&dir, Options::default()).unwrap();
-        (0..20).for_each(|round| kv.put(b"key", &[round; 20_000]).unwrap());
+        (0..20).for_each(|round| kv.put(b"key", [round; 20_000]).unwrap());
     }
     let log = dir.path().join("wal");
     assert!(files(&log).len() < 12, "{:?}", files(&log));
@@ -53,10 +53,7 @@ fn the_log_grows_with_its_use_and_shrinks_at_the_close() {
 fn no_power_loss_loses_a_write_while_the_log_grows_or_shrinks() {
     let disk = SimDisk::recording();
     let db = on(&disk);
-    let put = |number| {
-        db.put(&[number], &[number; 50_000])
-            .map(|_| disk.op_count())
-    };
+    let put = |number| db.put([number], [number; 50_000]).map(|_| disk.op_count());
     let mut acknowledged: Vec<_> = (0..4).map(|number| put(number).unwrap()).collect();
     db.vacuum().unwrap();
     acknowledged.extend((4..8).map(|number| put(number).unwrap()));
@@ -83,12 +80,12 @@ fn a_store_on_a_50_mib_disk_accepts_overwrites_of_many_times_that_size() {
         let mut batch = WriteBatch::new();
         for number in 0..100 {
             let key = (round * 100 + number) % 10_000;
-            batch.put(&key.to_be_bytes(), &[round as u8; 1000]).unwrap();
+            batch.put(key.to_be_bytes(), [round as u8; 1000]).unwrap();
         }
         drop(kv.submit(&batch).unwrap());
     }
     for round in 0..15 {
-        kv.put(b"large", &vec![round; 4_000_000]).unwrap();
+        kv.put(b"large", vec![round; 4_000_000]).unwrap();
     }
     assert_eq!(kv.check().unwrap().entries, 10_001);
     kv.close().unwrap();
@@ -108,7 +105,7 @@ fn a_dozen_open_stores_do_not_exhaust_the_address_space() {
             Kv::open_read_only(path, Options::default()).unwrap()
         };
         let stores: Vec<_> = (0..12).map(open).collect();
-        stores[0].put(b"large", &vec![7; 50 << 20]).unwrap();
+        stores[0].put(b"large", vec![7; 50 << 20]).unwrap();
         Vec::<u8>::new().try_reserve(3 << 30).unwrap();
     });
 }
@@ -119,7 +116,7 @@ fn a_store_reopened_for_each_put_grows_in_proportion_to_its_data() {
     let file_bytes_after = |puts: u32, key_of: fn(u32) -> u32, value: &[u8]| {
         for number in 0..puts {
             let kv = kv_on(&disk).unwrap();
-            kv.put(&key_of(number).to_be_bytes(), value).unwrap();
+            kv.put(key_of(number).to_be_bytes(), value).unwrap();
             kv.close().unwrap();
         }
         kv_on(&disk).unwrap().stats().file_bytes
@@ -150,22 +147,22 @@ fn a_transaction_reuses_the_space_of_values_that_it_has_written_and_removed() {
     for (keys, value_bytes, deletes) in [(100, 1000, false), (3, 100_000, false), (1, 9000, true)] {
         let disk = SimDisk::new();
         let kv = kv_on(&disk).unwrap();
-        kv.put(b"older", &[7; 500]).unwrap();
+        kv.put(b"older", [7; 500]).unwrap();
         let transaction = kv.begin_write().unwrap();
         let mut table = transaction.open_table("").unwrap();
         let rounds = 20_000_000 / (usize::from(keys) * value_bytes);
         let value = |round: usize, key: u8| vec![round as u8 ^ key; value_bytes];
         for round in 1..=rounds {
             for key in 0..keys {
-                assert!(!deletes || table.delete(&[key]).unwrap() == (round > 1));
-                table.put(&[key], &value(round, key)).unwrap();
+                assert!(!deletes || table.delete([key]).unwrap() == (round > 1));
+                table.put([key], value(round, key)).unwrap();
             }
         }
         transaction.commit().unwrap();
         assert!(kv.stats().file_bytes <= 2 << 20, "{:?}", kv.stats());
         let kv = kv_on(&disk.crash_now(0)).unwrap();
         assert_eq!(kv.check().unwrap().entries, u64::from(keys) + 1);
-        assert!((0..keys).all(|key| kv.get(&[key]).unwrap() == Some(value(rounds, key))));
+        assert!((0..keys).all(|key| kv.get([key]).unwrap() == Some(value(rounds, key))));
     }
 }
 
@@ -174,7 +171,7 @@ fn the_vacuum_of_an_emptied_store_also_shrinks_its_log() {
     let dir = tempfile::tempdir().unwrap();
     let kv = Kv::open(&dir, Options::default()).unwrap();
     for round in 0..2 {
-        (0..30).for_each(|key| kv.put(&[key], &vec![round; 1_000_000]).unwrap());
+        (0..30).for_each(|key| kv.put([key], vec![round; 1_000_000]).unwrap());
         if round == 0 {
             kv.delete_range(..).unwrap();
         } else {

@@ -16,7 +16,7 @@ fn puts(numbers: impl IntoIterator<Item = usize>, key_bytes: usize) -> WriteBatc
     for number in numbers {
         let mut key = format!("key/{number:08}").into_bytes();
         key.resize(key_bytes, b'x');
-        batch.put(&key, &[1; 500]).unwrap();
+        batch.put(&key, [1; 500]).unwrap();
     }
     batch
 }

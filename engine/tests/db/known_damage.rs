@@ -38,8 +38,8 @@ fn object(number: u8) -> Vec<u8> {
 
 /// Stores the first object. Returns the offset of one of its bytes, or of its base.
 fn put_first(db: &Db, disk: &SimDisk) -> u64 {
-    db.put(b"marker", &MARKER).unwrap();
-    db.put(&[0], &object(0)).unwrap();
+    db.put(b"marker", MARKER).unwrap();
+    db.put([0], object(0)).unwrap();
     offset_of(db, disk, &MARKER) + 1000
 }
 
@@ -70,13 +70,13 @@ fn find(disk: &SimDisk, wanted: &[u8]) -> u64 {
 
 fn put_later(db: &Db) {
     for number in 1..5 {
-        db.put(&[number], &object(number)).unwrap();
+        db.put([number], object(number)).unwrap();
     }
 }
 
 fn assert_only_the_first_is_lost(disk: &SimDisk) {
     let db = crate::db_on(disk).unwrap();
-    db.get(&[0]).unwrap_err();
+    db.get([0]).unwrap_err();
     for number in 1..5 {
         assert_eq!(value(&db, &[number]), Some(object(number)));
     }
@@ -104,8 +104,8 @@ fn values_written_after_a_scrub_or_a_check_has_found_damage_survive_a_restart() 
 fn values_written_after_a_read_has_found_a_damaged_delta_survive_a_restart() {
     let disk = SimDisk::new();
     let db = db_with(&disk, options(ENGINES[1], Duration::ZERO)).unwrap();
-    db.put(&[0], &object(0)).unwrap();
-    db.put(&[0], &[&object(0)[..], &random_marker()].concat())
+    db.put([0], object(0)).unwrap();
+    db.put([0], [&object(0)[..], &random_marker()].concat())
         .unwrap();
     disk.corrupt(
         &tree(),
@@ -114,7 +114,7 @@ fn values_written_after_a_read_has_found_a_damaged_delta_survive_a_restart() {
     )
     .unwrap();
     for _ in 0..2 {
-        db.get(&[0]).unwrap_err();
+        db.get([0]).unwrap_err();
         assert_eq!(db.damage().places, 1);
     }
     put_later(&db);
@@ -125,14 +125,14 @@ fn values_written_after_a_read_has_found_a_damaged_delta_survive_a_restart() {
 #[test]
 fn values_written_after_a_read_has_found_a_damaged_record_survive_a_restart() {
     let reads: [fn(&Db) -> bool; 3] = [
-        |db| db.get(&[0]).is_err(),
+        |db| db.get([0]).is_err(),
         |db| db.range(&RangeRequest::key(&[0])).is_err(),
         |db| db.iter(Keys::prefix([0]), 0).any(|it| it.is_err()),
     ];
     for fails in reads {
         let disk = SimDisk::new();
         let db = db_with(&disk, options(ENGINES[0], Duration::ZERO)).unwrap();
-        db.put(&[0], &MARKER).unwrap();
+        db.put([0], MARKER).unwrap();
         let offset = offset_of(&db, &disk, &MARKER);
         disk.corrupt(&tree(), offset, 0x40).unwrap();
         assert!(fails(&db) && fails(&db));
@@ -188,7 +188,7 @@ fn values_written_after_a_check_has_stopped_at_earlier_damage_survive_a_restart(
     disk.corrupt(&tree(), put_first(&db, &disk), 1).unwrap();
     db.check().unwrap_err();
     put_later(&db);
-    db.get(&[0]).unwrap_err();
+    db.get([0]).unwrap_err();
     db.close().unwrap();
     assert_only_the_first_is_lost(&disk);
 }
@@ -212,14 +212,14 @@ fn a_power_loss_keeps_the_finding_of_a_check_and_the_values_written_after_it() {
 fn a_large_transaction_fails_if_damage_was_found_while_it_was_open() {
     let disk = SimDisk::new();
     let kv = crate::kv_on(&disk).unwrap();
-    kv.put(b"marker", &MARKER).unwrap();
+    kv.put(b"marker", MARKER).unwrap();
     kv.checkpoint().unwrap();
     let commit_around = |event: &dyn Fn()| {
         let transaction = kv.begin_write()?;
         let mut table = transaction.open_table("")?;
-        table.put(b"small", &object(0))?;
+        table.put(b"small", object(0))?;
         event();
-        table.put(b"large", &vec![1; 5 << 20])?;
+        table.put(b"large", vec![1; 5 << 20])?;
         transaction.commit()
     };
     let find_damage = || {
@@ -239,7 +239,7 @@ fn a_large_transaction_fails_if_damage_was_found_while_it_was_open() {
 fn values_written_after_a_scrub_has_found_damage_in_the_log_survive_a_power_loss() {
     let disk = SimDisk::new();
     let db = db_with(&disk, options(ENGINES[0], Duration::from_millis(50))).unwrap();
-    db.put(&[0], &object(0)).unwrap();
+    db.put([0], object(0)).unwrap();
     let log = wal_dir().join("0000000000000001.wal");
     disk.corrupt(&log, 4096 + 1000, 1).unwrap();
     until("found", || db.damage().places > 0);
@@ -272,7 +272,7 @@ fn a_replay_avoids_known_damage_that_the_page_cache_hides() {
 
         // Without a scrub there is no checkpoint, so the next open replays these writes.
         let db = db_with(&disk, options(engine, Duration::ZERO)).unwrap();
-        db.put(&[0], &object(9)).unwrap();
+        db.put([0], object(9)).unwrap();
         drop(db);
         let db = db_with(&disk, options(engine, DAY)).unwrap();
         db.close().unwrap();

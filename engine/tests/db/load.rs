@@ -58,7 +58,7 @@ fn bulk_loaded_entries_coexist_with_earlier_and_later_writes() {
         let open = || Kv::open_on(&disk, crate::dir(), options()).unwrap();
         let kv = open();
         kv.put(b"a", b"before").unwrap();
-        kv.put(&entry(7).0, b"is overwritten").unwrap();
+        kv.put(entry(7).0, b"is overwritten").unwrap();
         assert_eq!(kv.load_sorted((0..9000).map(entry)).unwrap(), 9000);
         kv.put(b"z", b"after").unwrap();
         for kv in [kv, open()] {
@@ -119,7 +119,7 @@ fn a_power_loss_in_a_bulk_load_keeps_a_prefix_and_all_acknowledged_batches() {
     let mut put = |kv: &Kv| {
         let mut batch = WriteBatch::new();
         let number = batches.len() as u32;
-        batch.put(&number.to_be_bytes(), b"v").unwrap();
+        batch.put(number.to_be_bytes(), b"v").unwrap();
         kv.write(&batch).unwrap();
         batches.push(disk.op_count());
     };

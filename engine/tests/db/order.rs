@@ -29,7 +29,7 @@ fn an_earlier_deletion_does_not_hit_a_write_that_bypasses_the_log() {
             let entries = entries.inspect(|_| drop(submit_clear(kv)));
             kv.load_sorted(entries).unwrap();
         },
-        |kv| kv.put(b"key", &vec![1; 5 << 20]).unwrap(),
+        |kv| kv.put(b"key", vec![1; 5 << 20]).unwrap(),
     ];
     for write in writes {
         let disk = SimDisk::new();

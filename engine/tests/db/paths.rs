@@ -12,7 +12,7 @@ use crate::{in_own_process, options};
 /// Fills many segments of the log.
 fn fill(kv: &Kv) {
     for number in 0..100 {
-        kv.put(&[number], &[number; 10_000]).unwrap();
+        kv.put([number], [number; 10_000]).unwrap();
     }
 }
 

@@ -24,7 +24,7 @@ fn a_read_only_open_of_an_unclosed_store_sees_all_writes_and_changes_no_file() {
     db.checkpoint().unwrap();
     // Writes enough for the store to outgrow its first memory map.
     for number in 0..20 {
-        db.put(&[number], &vec![number; 1 << 20]).unwrap();
+        db.put([number], vec![number; 1 << 20]).unwrap();
     }
     db.delete(b"key").unwrap();
     let hash = db.view().hash();
@@ -69,7 +69,7 @@ fn a_kv_opens_without_write_permission_and_rejects_all_writes() {
         let kv = Kv::open_read_only(dir, options()).unwrap();
         let refusals = [
             kv.put(b"key", b""),
-            kv.put(b"key", &vec![0; 5 << 20]),
+            kv.put(b"key", vec![0; 5 << 20]),
             kv.delete_range(..),
             kv.load_sorted([("key", "")]).map(drop),
             kv.begin_write().map(drop),

@@ -18,7 +18,7 @@ fn key(number: u32) -> [u8; 4] {
 fn fill(db: &Db, round: u8) -> i64 {
     let mut batch = WriteBatch::new();
     for number in 0..KEYS {
-        batch.put(&key(number), &[round; 40]).unwrap();
+        batch.put(key(number), [round; 40]).unwrap();
     }
     db.write(&batch).unwrap()
 }
@@ -39,7 +39,7 @@ fn a_view_and_its_iterator_do_not_see_later_writes() {
             let mut round = 1;
             while !stop.load(Ordering::Relaxed) {
                 fill(&db, round);
-                db.delete(&key(u32::from(round))).unwrap();
+                db.delete(key(u32::from(round))).unwrap();
                 db.checkpoint().unwrap();
                 round = round.wrapping_add(1).max(1);
             }
@@ -72,11 +72,11 @@ fn iterators_go_both_ways_at_any_revision() {
     let db = db_on(&disk).unwrap();
     let first = fill(&db, 1);
     for number in (0..KEYS).step_by(3) {
-        db.delete(&key(number)).unwrap();
+        db.delete(key(number)).unwrap();
     }
     fill(&db, 2);
     for number in (0..KEYS).step_by(2) {
-        db.delete(&key(number)).unwrap();
+        db.delete(key(number)).unwrap();
     }
     let from = key(100);
     let to = key(900);
@@ -116,7 +116,7 @@ fn reads_at_unavailable_revisions_fail() {
     fill(&db, 1);
     db.compact(500).unwrap();
     for revision in [499, 100_000] {
-        let error = db.get_at(&key(1), revision).unwrap_err();
+        let error = db.get_at(key(1), revision).unwrap_err();
         assert!(error.api().is_some(), "{error}");
         let mut iter = db.iter(KeyRange::From(b""), revision);
         assert!(iter.next().unwrap().unwrap_err().api().is_some());
@@ -130,7 +130,7 @@ fn a_keys_only_range_reads_no_long_value() {
     let dir = tempfile::tempdir().unwrap();
     let db = Db::open(&dir, Options::default()).unwrap();
     for key in 1..=3 {
-        db.put(&[key], &[0xa0 + key; 100_000]).unwrap();
+        db.put([key], [0xa0 + key; 100_000]).unwrap();
     }
     db.close().unwrap();
     let path = dir.path().join("tree.btree");
@@ -143,7 +143,7 @@ fn a_keys_only_range_reads_no_long_value() {
     std::fs::write(&path, bytes).unwrap();
 
     let db = Db::open(&dir, Options::default()).unwrap();
-    db.put(&[4], b"later").unwrap();
+    db.put([4], b"later").unwrap();
     let range = |keys_only, sort_target, revision| {
         db.range(&RangeRequest {
             revision,

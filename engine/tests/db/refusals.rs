@@ -22,7 +22,7 @@ fn used() -> SimDisk {
     let disk = SimDisk::new();
     let db = db_on(&disk).unwrap();
     for number in 0..100u8 {
-        db.put(&[number], &[0; 3000]).unwrap();
+        db.put([number], [0; 3000]).unwrap();
     }
     db.close().unwrap();
     disk
@@ -56,7 +56,7 @@ fn a_store_that_is_older_than_its_log_is_rejected() {
     let old = disk.crash_now(1);
     let db = db_on(&disk).unwrap();
     for number in 0..100u8 {
-        db.put(&[number], &[1; 3000]).unwrap();
+        db.put([number], [1; 3000]).unwrap();
     }
     db.close().unwrap();
     // Combines the old store's file with the new log.
@@ -102,7 +102,7 @@ fn a_kv_and_a_db_cannot_open_each_others_files() {
 #[test]
 fn errors_of_an_embedded_store_do_not_mention_a_server() {
     let db = db_on(&SimDisk::new()).unwrap();
-    let long = db.put(&[7; 1921], b"").unwrap_err();
+    let long = db.put([7; 1921], b"").unwrap_err();
     assert_eq!(long.api(), Some(ApiError::RequestTooLarge));
     assert!(
         long.to_string()
@@ -123,7 +123,7 @@ fn an_embedded_store_reports_log_damage_without_mentioning_cluster_members() {
     let disk = SimDisk::new();
     let db = db_on(&disk).unwrap();
     for number in 0..40u8 {
-        db.put(&[number], b"").unwrap();
+        db.put([number], b"").unwrap();
     }
     drop(db);
     let second = wal_dir().join("0000000000000002.wal");

@@ -24,9 +24,9 @@ fn every_engine_reopens_after_a_close_and_after_a_drop() {
             let db = Db::open(&path, options()).unwrap();
             assert_eq!(db.revision(), revisions.last().map_or(1, |last| *last));
             for key in 0..50u8 {
-                revisions.push(db.put(&[b'k', key], &[round; 100]).unwrap());
+                revisions.push(db.put([b'k', key], [round; 100]).unwrap());
             }
-            assert!(db.delete(&[b'k', round]).unwrap());
+            assert!(db.delete([b'k', round]).unwrap());
             revisions.push(db.revision());
             if round % 2 == 0 {
                 db.close().unwrap();
@@ -35,7 +35,7 @@ fn every_engine_reopens_after_a_close_and_after_a_drop() {
         let db = Db::open(&path, options()).unwrap();
         assert_eq!(db.revision(), 1 + 4 * 51, "{engine}");
         assert_eq!(value(&db, &[b'k', 3]), None);
-        let second = db.get_at(&[b'k', 3], revisions[51 + 10]).unwrap().unwrap();
+        let second = db.get_at([b'k', 3], revisions[51 + 10]).unwrap().unwrap();
         assert_eq!((second.value, second.version), (vec![1; 100], 2));
         let live = db.view().count(KeyRange::From(b"k"), 0).unwrap();
         assert_eq!(live, 49);
@@ -48,7 +48,7 @@ fn a_closed_store_has_nothing_to_replay() {
     let disk = SimDisk::new();
     let db = db_on(&disk).unwrap();
     for number in 0..200u8 {
-        db.put(&[number], &[number; 300]).unwrap();
+        db.put([number], [number; 300]).unwrap();
     }
     let end = db.wal_stats().end_lsn.load(Ordering::Relaxed);
     db.close().unwrap();
@@ -98,18 +98,18 @@ fn a_kv_reopens_on_every_engine() {
         let kv = Kv::open(&path, options()).unwrap();
         let mut batch = WriteBatch::new();
         for key in 0..100u8 {
-            batch.put(&[key], &[key; 50]).unwrap();
+            batch.put([key], [key; 50]).unwrap();
         }
-        batch.delete(&[5]).unwrap();
+        batch.delete([5]).unwrap();
         batch.delete_range(KeyRange::Between(&[90], &[95])).unwrap();
-        batch.put(&[92], b"after").unwrap();
+        batch.put([92], b"after").unwrap();
         kv.write(&batch).unwrap();
-        kv.delete(&[200]).unwrap();
+        kv.delete([200]).unwrap();
         drop(kv);
         let kv = Kv::open(&path, options()).unwrap();
-        assert_eq!(kv.get(&[4]).unwrap(), Some(vec![4; 50]));
-        assert_eq!(kv.get(&[5]).unwrap(), None);
-        assert_eq!(kv.get(&[92]).unwrap(), Some(b"after".to_vec()));
+        assert_eq!(kv.get([4]).unwrap(), Some(vec![4; 50]));
+        assert_eq!(kv.get([5]).unwrap(), None);
+        assert_eq!(kv.get([92]).unwrap(), Some(b"after".to_vec()));
         let sums = kv.snapshot().unwrap().sums(KeyRange::From(b"")).unwrap();
         assert_eq!(sums.entries, 95, "{engine}");
         kv.delete_range(KeyRange::From(b"")).unwrap();
@@ -126,7 +126,7 @@ fn compacted_history_is_removed_and_stays_removed() {
     let disk = SimDisk::new();
     let db = db_on(&disk).unwrap();
     for round in 0..100u8 {
-        db.put(b"a", &[round; 200]).unwrap();
+        db.put(b"a", [round; 200]).unwrap();
     }
     db.compact(90).unwrap();
     while db.view().compaction_pending() {
@@ -150,7 +150,7 @@ fn batches_that_were_never_waited_for_are_written() {
     let kv = kv_on(&disk).unwrap();
     for number in 0..100u8 {
         let mut batch = WriteBatch::new();
-        batch.put(&[number], b"x").unwrap();
+        batch.put([number], b"x").unwrap();
         drop(kv.submit(&batch).unwrap());
     }
     kv.close().unwrap();
@@ -169,7 +169,7 @@ fn a_vacuum_gives_space_back_and_loses_nothing() {
         let mut batch = WriteBatch::new();
         for part in 0..10u8 {
             let key = [&number.to_be_bytes()[..], &[part]].concat();
-            batch.put(&key, &[part; 200]).unwrap();
+            batch.put(&key, [part; 200]).unwrap();
         }
         drop((db.submit(&batch).unwrap(), kv.submit(&batch).unwrap()));
     }
@@ -179,7 +179,7 @@ fn a_vacuum_gives_space_back_and_loses_nothing() {
     kv.delete_range(gone).unwrap();
     // A compaction keeps the changes made at its own revision, so this put creates a revision after
     // the deletion to compact to.
-    db.put(&kept, b"last").unwrap();
+    db.put(kept, b"last").unwrap();
     db.compact(db.revision()).unwrap();
     while db.view().compaction_pending() {
         std::thread::yield_now();
@@ -217,7 +217,7 @@ fn a_long_log_is_replayed_only_once_although_the_store_is_never_closed() {
     };
     let db = db_on(&disk).unwrap();
     for key in 0..40 {
-        db.put(&[key], &[key; 40_000]).unwrap();
+        db.put([key], [key; 40_000]).unwrap();
     }
     drop(db);
     assert_eq!(durable(), 0);

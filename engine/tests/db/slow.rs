@@ -22,7 +22,7 @@ struct SlowDisk {
 /// Makes puts that each take one block of the log.
 fn put(db: &Db, numbers: std::ops::Range<u32>) {
     for number in numbers {
-        db.put(&number.to_be_bytes(), &[0; 500]).unwrap();
+        db.put(number.to_be_bytes(), [0; 500]).unwrap();
     }
 }
 
@@ -147,7 +147,7 @@ fn closing_a_store_stops_the_truncation_of_its_file_after_the_current_step() {
     let disk: Arc<dyn Disk> = Arc::new(disk);
     let kv = Kv::open_on(&disk, dir(), options()).unwrap();
     for key in 0..12 {
-        kv.put(&[key], &[key; 1 << 20]).unwrap();
+        kv.put([key], [key; 1 << 20]).unwrap();
     }
     kv.delete_range(KeyRange::From(&[1])).unwrap();
     kv.checkpoint().unwrap();

@@ -128,13 +128,13 @@ fn concurrent_transactions_lose_no_update_and_see_batches_submitted_before_them(
     let count = |thread: u8| {
         for number in 0..50 {
             let mut batch = WriteBatch::new();
-            batch.put(&[thread], &[number]).unwrap();
+            batch.put([thread], [number]).unwrap();
             let _pending = kv.submit(&batch).unwrap();
             let transaction = kv.begin_write().unwrap();
             let mut table = transaction.open_table("").unwrap();
-            assert_eq!(table.get(&[thread]).unwrap().unwrap(), [number]);
+            assert_eq!(table.get([thread]).unwrap().unwrap(), [number]);
             let count = table.get(b"count").unwrap().map_or(0, |count| count[0]);
-            table.put(b"count", &[count + 1]).unwrap();
+            table.put(b"count", [count + 1]).unwrap();
             transaction.commit().unwrap();
         }
     };
@@ -172,7 +172,7 @@ fn a_large_transaction_is_atomic_across_any_power_loss() {
         transaction
             .open_table(name)
             .unwrap()
-            .put(b"a", &vec![7; 1 << 20])
+            .put(b"a", vec![7; 1 << 20])
             .unwrap();
     }
     transaction.commit().unwrap();
@@ -200,7 +200,7 @@ fn a_large_value_is_not_visible_if_its_checkpoint_fails() {
         path_contains: "tree.btree".to_owned(),
         errno: libc::EIO,
     });
-    kv.put(b"a", &vec![7; 5 << 20]).unwrap_err();
+    kv.put(b"a", vec![7; 5 << 20]).unwrap_err();
     assert_eq!(kv.get(b"a").unwrap().unwrap(), b"old");
     assert!(matches!(kv.put(b"b", b""), Err(DbError::Stopped(_))));
 }
@@ -225,13 +225,13 @@ fn rejected_writes_and_panics_in_a_transaction_leave_the_kv_usable() {
         "table name of 65 bytes is over the limit of 64"
     );
     let mut table = transaction.open_table(&"n".repeat(64)).unwrap();
-    let error = table.put(&[1; 1857], b"").unwrap_err();
+    let error = table.put([1; 1857], b"").unwrap_err();
     assert_eq!(
         error.to_string(),
         "key of 1857 bytes is over the limit of 1856"
     );
-    assert!(!table.delete(&[1; 5000]).unwrap());
-    table.put(&[1; 1856], b"").unwrap();
+    assert!(!table.delete([1; 5000]).unwrap());
+    table.put([1; 1856], b"").unwrap();
     transaction.commit().unwrap();
     assert_eq!(kv.check().unwrap().entries, 1);
 }
@@ -242,7 +242,7 @@ fn kv_writes_from_a_thread_with_an_open_write_transaction_fail_instead_of_deadlo
     let transaction = kv.begin_write().unwrap();
     let refusals = [
         kv.put(b"key", b""),
-        kv.put(b"key", &vec![0; 5 << 20]),
+        kv.put(b"key", vec![0; 5 << 20]),
         kv.delete(b"key"),
         kv.delete_range(..),
         kv.submit(&WriteBatch::new()).map(drop),
@@ -408,7 +408,7 @@ fn a_transaction_whose_retain_has_panicked_commits_nothing() {
     for length in [1, 5 << 20] {
         let transaction = kv.begin_write().unwrap();
         let mut table = transaction.open_table("").unwrap();
-        table.put(b"d", &vec![0; length]).unwrap();
+        table.put(b"d", vec![0; length]).unwrap();
         let keep = |key: &[u8], _: &[u8]| {
             assert_eq!(key, b"a", "the predicate fails");
             false

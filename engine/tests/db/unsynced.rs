@@ -14,10 +14,10 @@ use crate::{kv_on, until};
 fn commit(kv: &Kv, number: u8, is_synced: bool, filler_bytes: usize) {
     let transaction = kv.begin_write().unwrap();
     let mut numbers = transaction.open_table("numbers").unwrap();
-    numbers.put(&[number], &vec![0; filler_bytes]).unwrap();
+    numbers.put([number], vec![0; filler_bytes]).unwrap();
     let mut table = transaction.open_table("").unwrap();
     table.delete_range(..).unwrap();
-    table.put(&[number], &[number; 300]).unwrap();
+    table.put([number], [number; 300]).unwrap();
     if is_synced {
         transaction.commit().unwrap();
     } else {
@@ -146,13 +146,13 @@ fn closing_saves_the_commits_for_which_the_log_has_no_room() {
 fn a_write_that_bypasses_the_log_is_not_undone_by_the_replay_of_an_earlier_commit() {
     let large = vec![2; 5 << 20];
     let load = |kv: &Kv| kv.load_sorted([([1], [2])]).map(drop);
-    for write in [&load as &dyn Fn(&Kv) -> _, &|kv| kv.put(&[1], &large)] {
+    for write in [&load as &dyn Fn(&Kv) -> _, &|kv| kv.put([1], &large)] {
         let disk = SimDisk::new();
         let kv = kv_on(&disk).unwrap();
         commit(&kv, 1, false, 0);
         write(&kv).unwrap();
         kv.put(b"later", b"").unwrap();
-        assert_eq!(after_power_loss(&disk).get(&[1]).unwrap().unwrap()[0], 2);
+        assert_eq!(after_power_loss(&disk).get([1]).unwrap().unwrap()[0], 2);
     }
 }
 
@@ -167,7 +167,7 @@ fn endless_commits_without_a_sync_keep_the_log_bounded() {
     for round in 0..600 {
         let transaction = kv.begin_write().unwrap();
         let mut table = transaction.open_table("").unwrap();
-        table.put(b"key", &vec![round as u8; 100_000]).unwrap();
+        table.put(b"key", vec![round as u8; 100_000]).unwrap();
         transaction.commit_unsynced().unwrap();
         assert!(disk.used_bytes() < 20 << 20, "round {round}");
     }

@@ -59,13 +59,13 @@ fn a_batch_costs_one_sync() {
     let before = disk.sync_count();
     let mut batch = WriteBatch::new();
     for number in 0..20u8 {
-        batch.put(&[number], &[0; 100]).unwrap();
+        batch.put([number], [0; 100]).unwrap();
     }
     assert_eq!(db.write(&batch).unwrap(), 23);
     assert_eq!(disk.sync_count() - before, 1);
     // A batch can be written again.
     assert_eq!(db.write(&batch).unwrap(), 43);
-    assert_eq!(db.get(&[7]).unwrap().unwrap().version, 2);
+    assert_eq!(db.get([7]).unwrap().unwrap().version, 2);
 }
 
 #[test]

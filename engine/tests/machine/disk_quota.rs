@@ -42,7 +42,7 @@ fn put(number: u64) -> WriteBatch {
     let words = (0..12_500).map(|it| mix(number << 32 | it));
     let value = Vec::from_iter(words.flat_map(u64::to_le_bytes));
     let mut batch = WriteBatch::new();
-    batch.put(&number.to_be_bytes(), &value).unwrap();
+    batch.put(number.to_be_bytes(), &value).unwrap();
     batch
 }
 

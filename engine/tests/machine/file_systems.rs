@@ -41,7 +41,7 @@ fn key(number: u32) -> [u8; 4] {
 fn put_many(store: &Kv, value: &[u8]) {
     let mut batch = WriteBatch::new();
     for number in 0..2000 {
-        batch.put(&key(number), value).unwrap();
+        batch.put(key(number), value).unwrap();
     }
     store.write(&batch).unwrap();
 }
@@ -67,25 +67,25 @@ fn writes_wait_for_free_space_on_file_systems_where_overwrites_allocate() {
                 let put = scope.spawn(|| put_many(&store, &[3; 100]));
                 thread::sleep(Duration::from_secs(1));
                 let waits = !put.is_finished();
-                assert_eq!(store.get(&key(7)).unwrap().unwrap().len(), 100);
+                assert_eq!(store.get(key(7)).unwrap().unwrap().len(), 100);
                 disk.empty();
                 put.join().unwrap();
                 waits
             });
             // XFS needs new space only for shared blocks.
             assert!(writing || kind == "xfs", "{} did not wait", dir.display());
-            assert_eq!(store.get(&key(7)).unwrap().unwrap(), [3; 100]);
+            assert_eq!(store.get(key(7)).unwrap().unwrap(), [3; 100]);
 
             // Opens the store on a full disk.
             store.close().unwrap();
             disk.fill();
             let store = open(&dir);
-            assert_eq!(store.get(&key(7)).unwrap().unwrap(), [3; 100]);
+            assert_eq!(store.get(key(7)).unwrap().unwrap(), [3; 100]);
             disk.empty();
             put_many(&store, &[4; 100]);
             store.close().unwrap();
             let store = open(&dir);
-            assert_eq!(store.get(&key(7)).unwrap().unwrap(), [4; 100]);
+            assert_eq!(store.get(key(7)).unwrap().unwrap(), [4; 100]);
         }
     }
 }
@@ -199,7 +199,7 @@ fn a_checkpoint_writes_few_bytes_even_after_another_program_has_read_the_file() 
     let before = written_kib();
     let mut batch = WriteBatch::new();
     for number in (5000..1_000_000).step_by(10_000) {
-        batch.put(&key(number), &[2; 40]).unwrap();
+        batch.put(key(number), [2; 40]).unwrap();
     }
     store.write(&batch).unwrap();
     store.checkpoint().unwrap();

@@ -62,7 +62,7 @@ fn a_store_run_by_root_can_delete_keys_after_using_up_the_reserved_blocks_of_ext
     while batch.is_empty() || is_written(&batch, 3) {
         batch.clear();
         for _ in 0..100 {
-            batch.put(&keys.to_be_bytes(), &[7; 1000]).unwrap();
+            batch.put(keys.to_be_bytes(), [7; 1000]).unwrap();
             keys += 1;
         }
     }

@@ -54,7 +54,7 @@ fn fill(path: &Path, keys: u64) {
     let mut batch = WriteBatch::new();
     let mut last = None;
     for number in 0..keys {
-        batch.put(&key(number), &[b'v'; 100]).expect("put");
+        batch.put(key(number), [b'v'; 100]).expect("put");
         if batch.len() == 2000 || number + 1 == keys {
             last = Some(db.submit(&batch).expect("submitted"));
             batch.clear();
@@ -202,7 +202,7 @@ fn the_file_size_stays_proportional_to_the_live_data_under_overwrites() {
     let mut value = vec![0; VALUE_BYTES];
     let mut put = |batch: &mut WriteBatch, random: &mut Random, number: u64| {
         value.fill_with(|| random.number() as u8);
-        batch.put(&key(number), &value).expect("put");
+        batch.put(key(number), &value).expect("put");
     };
     for number in 0..keys {
         put(&mut batch, &mut random, number);
@@ -305,7 +305,7 @@ fn the_file_shrinks_after_a_write_burst_even_if_slow_writes_continue() {
     let put_all = |keys: std::ops::Range<u64>| {
         let mut batch = WriteBatch::new();
         for number in keys {
-            batch.put(&key(number), &VALUE).expect("put");
+            batch.put(key(number), VALUE).expect("put");
         }
         db.write(&batch).expect("written");
     };

@@ -45,16 +45,16 @@ fn value(number: usize) -> Vec<u8> {
 fn fill(db: &Db) {
     for number in 0..400 {
         match number % 10 {
-            7 => drop(db.delete(&key(number)).unwrap()),
+            7 => drop(db.delete(key(number)).unwrap()),
             8 => {
                 let mut batch = WriteBatch::new();
-                batch.put(&key(number), &value(number)).unwrap();
+                batch.put(key(number), value(number)).unwrap();
                 batch
                     .delete_range(KeyRange::Between(b"key05", b"key08"))
                     .unwrap();
                 db.write(&batch).unwrap();
             }
-            _ => drop(db.put(&key(number), &value(number)).unwrap()),
+            _ => drop(db.put(key(number), value(number)).unwrap()),
         }
         match number {
             150 => db.compact(100).unwrap(),
@@ -67,7 +67,7 @@ fn fill(db: &Db) {
 fn fill_kv(kv: &Kv) {
     for number in 0..400 {
         let mut batch = WriteBatch::new();
-        batch.put(&key(number), &value(number)).unwrap();
+        batch.put(key(number), value(number)).unwrap();
         kv.write(&batch).unwrap();
         if number == 300 {
             kv.checkpoint().unwrap();
@@ -156,8 +156,8 @@ fn compare_kv(old: &Path, new: &Path) {
     let new = Kv::open(new, options()).unwrap();
     fill_kv(&new);
     for number in 0..23 {
-        let found = old.get(&key(number)).unwrap();
-        let expected = new.get(&key(number)).unwrap();
+        let found = old.get(key(number)).unwrap();
+        let expected = new.get(key(number)).unwrap();
         assert!(expected.is_some());
         assert_eq!(found, expected);
     }

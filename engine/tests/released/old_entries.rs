@@ -43,14 +43,14 @@ fn fill(kv: &Kv) {
         let is_written = |number: &u32| round != 1 || number.is_multiple_of(3);
         let mut batch = WriteBatch::new();
         for number in (0..KEYS).filter(is_written) {
-            batch.put(&key(number), &value(number, round)).unwrap();
+            batch.put(key(number), value(number, round)).unwrap();
         }
         kv.write(&batch).unwrap();
         kv.checkpoint().unwrap();
     }
     let mut batch = WriteBatch::new();
     for number in (0..KEYS).filter(|it| !is_live(it)) {
-        batch.delete(&key(number)).unwrap();
+        batch.delete(key(number)).unwrap();
     }
     kv.write(&batch).unwrap();
 }
@@ -151,7 +151,7 @@ fn the_vacuum_of_a_kv_erases_what_this_or_an_earlier_release_has_removed() {
         kv.vacuum().unwrap();
         assert_eq!(marks(), live_marks());
         kv.check().unwrap();
-        let is_right = |it: &u32| kv.get(&key(*it)).unwrap().unwrap() == value(*it, 0);
+        let is_right = |it: &u32| kv.get(key(*it)).unwrap().unwrap() == value(*it, 0);
         assert!(live_marks().iter().all(is_right));
     }
 }

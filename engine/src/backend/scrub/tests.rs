@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::{EntryChecksum, Scrubber};
-use crate::backend::{Applied, Backend, Compression, TreeId};
+use crate::backend::{Applied, Backend, TreeId};
 use crate::btree::{Btree, Options};
-use crate::compression::compressed;
+use crate::compression::compressed::{self, Compression};
 use crate::disk::{Disk, OpenMode, SimDisk};
 use crate::engines::memory::Memory;
 use crate::tuning::SCRUB_MIN_STEP_INTERVAL;

@@ -16,7 +16,7 @@ use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::store::{Reply, WriteTxn};
 use crate::mvcc::{CompressedValues, LATEST, LEASED};
 
-/// What the replay since the store was opened does not know.
+/// The uncertainties of the replay since the store was opened.
 #[derive(Debug, Default)]
 pub(in crate::mvcc) struct Guesses {
     /// The guessed revisions, in ascending order.

@@ -9,9 +9,9 @@ use varve_types::{
 };
 
 use super::*;
-use crate::backend::{Compression, Upkeep, VacuumExtent};
+use crate::backend::{Upkeep, VacuumExtent};
 use crate::btree::{Btree, Options};
-use crate::compression::compressed;
+use crate::compression::compressed::{self, Compression};
 use crate::disk::sim::Rng;
 use crate::disk::{Disk, OpenMode, SimDisk};
 use crate::mvcc::{DeletionLimits, LATEST, LiveEvents, MvccError, UNDO_LOG};

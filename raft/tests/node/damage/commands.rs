@@ -23,6 +23,13 @@ fn member(dir: &std::path::Path) -> (Open, u64) {
     (store, pages::first_leaf(&file, 1))
 }
 
+/// Makes a checkpoint, after which the log releases no segment while the test copies it.
+fn reopened(store: Open, kind: Kind, dir: &std::path::Path) -> Open {
+    store.checkpoint();
+    store.close();
+    kind.open(dir)
+}
+
 fn put<'a>(key: &'a [u8]) -> RequestOp<'a> {
     RequestOp::Put(PutRequest::new(key, b"new"))
 }
@@ -136,7 +143,7 @@ fn a_replayed_write_is_not_dropped_because_a_guessed_revision_has_moved_its_cond
         for number in 0..=LAST {
             store.apply(&command(&key(number), b"old")).unwrap();
         }
-        store.checkpoint();
+        let store = reopened(store, kind, dir.path());
         let leaf = pages::first_leaf(&kind.store_file(dir.path()), 1);
         let keys = [0, 700, 800].map(key);
         let has = |key, revision| vec![Compare::equal(key, CompareTarget::Mod(revision))];
@@ -185,7 +192,7 @@ fn no_replayed_write_after_that_of_a_lost_key_is_dropped_silently() {
             ttl: 600,
         };
         store.apply(&Command::LeaseGrant(grant)).unwrap();
-        store.checkpoint();
+        let store = reopened(store, kind, dir.path());
         let leaf = pages::first_leaf(&kind.store_file(dir.path()), 1);
         let has = |key, target| vec![Compare::equal(key, target)];
         for command in [
