@@ -266,7 +266,7 @@ fn write(store: &Store, kind: &str, seed: u64, writer: usize) {
         let revision = wait();
         println!("@done {writer} {number} {revision}");
     };
-    for number in store.last(writer) + 1.. {
+    for number in store.last(writer) + 1..u64::MAX {
         let steps = planned(kind, seed, writer, number);
         match store {
             Store::Db(db) if is_txn(number) => {

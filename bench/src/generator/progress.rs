@@ -1,6 +1,5 @@
 //! Shows the progress of a phase: a bar on a terminal, lines elsewhere.
 
-use std::convert::Infallible;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
@@ -18,7 +17,7 @@ pub(crate) enum Total {
 }
 
 /// Shows the progress until it is dropped. `counts` returns the operations so far, and the errors.
-pub(crate) async fn show(label: &str, total: Total, counts: &dyn Fn() -> [u64; 2]) -> Infallible {
+pub(crate) async fn show(label: &str, total: Total, counts: &dyn Fn() -> [u64; 2]) -> ! {
     let is_short = matches!(total, Total::Time(time) if time < MIN_PROGRESS_BAR_TIME);
     let has_bar = std::io::stderr().is_terminal() && !is_short;
     let style = ProgressStyle::with_template("{prefix:<18} {wide_bar} {msg}");

@@ -1,7 +1,6 @@
 //! A session with one cluster: fills it with keys, measures phases of load, and reads everything
 //! back.
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::FutureExt;
@@ -276,11 +275,7 @@ impl LoadSession {
 }
 
 /// Compacts up to the newest revision at each interval. Returns only on an error.
-async fn keep_compacting(
-    target: TargetKind,
-    member: &str,
-    every: Option<Duration>,
-) -> Result<Infallible> {
+async fn keep_compacting(target: TargetKind, member: &str, every: Option<Duration>) -> Result<!> {
     let Some(every) = every else {
         return std::future::pending().await;
     };

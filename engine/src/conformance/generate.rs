@@ -70,7 +70,7 @@ impl KeyShape {
             }
             KeyShape::Long { max } => {
                 let tail = format!("{number}");
-                let fill = [b'x', b'y'][number % 2];
+                let fill = b"xy"[number % 2];
                 let length = [max / 10, max / 2, max][number % 3].saturating_sub(tail.len());
                 let mut key = vec![fill; length];
                 key.extend_from_slice(tail.as_bytes());

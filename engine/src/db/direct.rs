@@ -6,7 +6,6 @@
 //! Invariant: the caller holds the log until its batch is applied or queued for the applier. So no later
 //! batch overtakes it.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -92,13 +91,13 @@ pub(super) struct LogTask<T> {
 
 impl<T> Task for LogTask<T> {
     type Message = LogRequest<Waiter<T>>;
-    type Error = Infallible;
+    type Error = !;
 
     fn queue(&self) -> &Receiver<Self::Message> {
         &self.queue
     }
 
-    fn turn(&mut self, now: Instant) -> std::result::Result<Next, Infallible> {
+    fn turn(&mut self, now: Instant) -> std::result::Result<Next, !> {
         // After the panic of a direct write, the store would lack a batch before those in the queue.
         let Ok(mut log) = self.log.lock() else {
             return Ok(Next::End);

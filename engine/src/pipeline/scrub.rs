@@ -1,6 +1,5 @@
 //! The scrub task: verifies store and log in small steps, to find damage early.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -36,13 +35,13 @@ impl<B: Fn() -> Arc<dyn Backend>> Scrub<B> {
 
 impl<B: Fn() -> Arc<dyn Backend>> Task for Scrub<B> {
     type Message = ();
-    type Error = Infallible;
+    type Error = !;
 
     fn queue(&self) -> &Receiver<()> {
         &self.queue
     }
 
-    fn turn(&mut self, _now: Instant) -> Result<Next, Infallible> {
+    fn turn(&mut self, _now: Instant) -> Result<Next, !> {
         if self.queue.try_recv() == Err(TryRecvError::Disconnected) {
             // Before stopping, records any damage that a read has found since the last step.
             if (self.backend)().damage().first.is_some() {

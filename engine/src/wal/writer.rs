@@ -2,7 +2,6 @@
 //! disk is busy, so batches grow with the load.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -409,7 +408,7 @@ impl<T> LogWriter<T> {
 
 impl<T> Task for LogWriter<T> {
     type Message = LogRequest<T>;
-    type Error = Infallible;
+    type Error = !;
 
     fn queue(&self) -> &Receiver<LogRequest<T>> {
         &self.requests
@@ -419,7 +418,7 @@ impl<T> Task for LogWriter<T> {
         self.received = threads::receive_within(&self.requests, limit).ok();
     }
 
-    fn turn(&mut self, now: Instant) -> std::result::Result<Next, Infallible> {
+    fn turn(&mut self, now: Instant) -> std::result::Result<Next, !> {
         let is_open = self.take_requests(now);
         self.commit_taken(now);
         Ok(if is_open {

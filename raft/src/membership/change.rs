@@ -276,7 +276,6 @@ fn varint(reader: &mut Reader<'_>) -> Result<u64, DecodeError> {
 
 #[cfg(test)]
 mod tests {
-    use protobuf::Message as _;
     use raft::eraftpb::ConfChange;
 
     use super::*;

@@ -249,7 +249,7 @@ fn the_container_image_has_all_shared_libraries_that_its_programs_need() {
     let config: serde_json::Value = serde_json::from_slice(config).unwrap();
     assert_eq!(config["config"]["Cmd"][0], "/usr/local/bin/etcd");
     let layer = &unzip(&image["layer.tar.gz"].bytes);
-    let digest = format!("sha256:{:x}", Sha256::digest(layer));
+    let digest = format!("sha256:{}", hex::encode(Sha256::digest(layer)));
     assert_eq!(config["rootfs"]["diff_ids"][0], digest);
 
     let files = read_tar(layer);

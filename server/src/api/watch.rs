@@ -12,7 +12,6 @@
 //!   have asked for none.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
@@ -118,7 +117,7 @@ impl WatchCall<'_> {
         &mut self,
         gate: &Gate,
         mut requests: Requests<WatchRequest>,
-    ) -> Result<Infallible, Failure> {
+    ) -> Result<!, Failure> {
         let interval = self.service.limits.progress_interval;
         let mut report = pin!(sleep(interval));
         let mut lost = pin!(leader_lost(self.service));

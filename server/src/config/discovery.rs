@@ -1,6 +1,5 @@
 //! `--discovery*`: how a node finds the other members before its first start.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -76,7 +75,7 @@ impl Discovery {
 
     /// Returns the credentials for the discovery service, if any are set.
     pub fn credentials(&self) -> Option<Credentials> {
-        let no_password = || Ok::<_, Infallible>(String::new());
+        let no_password = || Ok::<_, !>(String::new());
         let Ok(credentials) = self.connection().credentials(no_password);
         credentials
     }

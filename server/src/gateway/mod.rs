@@ -7,7 +7,6 @@ mod balancer;
 mod endpoints;
 mod error;
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
@@ -25,7 +24,7 @@ use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::{GATEWAY_KEEPALIVE_INTERVAL, SHORTEST_MEANT_DURATION, WARNING_INTERVAL};
 
 /// Forwards connections. Returns only if the gateway cannot start.
-pub(crate) async fn run(config: &GatewayConfig) -> Result<Infallible, GatewayError> {
+pub(crate) async fn run(config: &GatewayConfig) -> Result<!, GatewayError> {
     let delay = config.retry_delay;
     if delay < SHORTEST_MEANT_DURATION {
         tracing::warn!("--retry-delay counts as {delay:?}: if it has no unit, add one, as in 1m");
@@ -57,7 +56,7 @@ pub(crate) async fn run(config: &GatewayConfig) -> Result<Infallible, GatewayErr
             tracing::warn!("cannot accept a client connection: {error}");
         }
     };
-    Ok(Arrivals::Tcp(listener).accept_all(take, report).await)
+    Arrivals::Tcp(listener).accept_all(take, report).await
 }
 
 async fn forward(mut client: TcpStream, balancer: Arc<Balancer>) -> io::Result<()> {

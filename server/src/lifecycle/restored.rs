@@ -7,7 +7,6 @@
 //! This module also keeps the hosts of one `--initial-cluster` from each serving a separate
 //! cluster, after they were restored without that flag.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::{Arc, Weak};
 
@@ -54,7 +53,7 @@ pub(crate) fn check(config: &Config, ports: &Ports) -> CheckRestored {
 
 /// Closes all connections that arrive. Restored members that start together ask each other, and would
 /// otherwise all wait for their timeout.
-async fn hang_up(sockets: &[Weak<BoundSocket>]) -> Infallible {
+async fn hang_up(sockets: &[Weak<BoundSocket>]) -> ! {
     let arrivals = sockets
         .iter()
         .filter_map(|it| it.upgrade()?.incoming().ok());

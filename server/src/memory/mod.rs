@@ -190,7 +190,7 @@ impl Share {
             // fail, and nothing would wake its caller.
             let fitting = |sum: usize| Some(sum + more).filter(|sum| *sum <= self.memory.limit);
             if used
-                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, fitting)
+                .try_update(Ordering::SeqCst, Ordering::SeqCst, fitting)
                 .is_err()
             {
                 return false;

@@ -4,7 +4,6 @@
 //! Invariant: the only files that are removed are a socket that nobody listens on, and a
 //! listener's own.
 
-use std::convert::Infallible;
 use std::fs::{remove_file, symlink_metadata};
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -104,7 +103,7 @@ impl Arrivals {
         &self,
         mut take: impl FnMut(TcpStream, String),
         report: impl Fn(io::Error),
-    ) -> Infallible {
+    ) -> ! {
         loop {
             match self.accept().await {
                 Ok((socket, from)) => take(socket, from),

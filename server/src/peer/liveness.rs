@@ -6,7 +6,6 @@
 //! ping can wait behind long messages. The receiver therefore also sends ping replies while those
 //! bytes arrive.
 
-use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
@@ -71,7 +70,7 @@ impl Pings {
         input: impl AsyncRead + Unpin,
         peer: &Peer,
         timeout: Duration,
-    ) -> Result<Infallible, PeerError> {
+    ) -> Result<!, PeerError> {
         let mut reader = FrameReader::new(input);
         let mut ticks = ping_ticks();
         let mut silent_ticks = 0;

@@ -84,8 +84,7 @@ async fn a_tampered_store_raises_a_corrupt_alarm_that_names_its_member() {
     assert!(started.elapsed() < Duration::from_secs(10));
 
     // All members report the corruption and refuse writes, and the corrupt member refuses reads.
-    for index in 0..3 {
-        let member = &cluster.members[index];
+    for (index, member) in cluster.members.iter().enumerate() {
         wait_until("it has heard of the alarm", || {
             let (status, body) = member.get("/health");
             status.contains(" 503 ") && body.contains(r#""reason":"ALARM CORRUPT""#)

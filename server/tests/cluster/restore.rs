@@ -75,11 +75,11 @@ async fn a_restored_cluster_refuses_members_of_the_former_cluster() {
 
     assert_eq!(restore(&cluster, 1, &file), id);
     cluster.spawn(1);
-    for index in 0..2 {
+    for member in &cluster.members[..2] {
         wait_until("the restored members are a quorum", || {
-            cluster.members[index].get("/health").0.contains(" 200 ")
+            member.get("/health").0.contains(" 200 ")
         });
-        let client = cluster.members[index].client();
+        let client = member.client();
         assert_eq!(get(&client, "k").await.as_deref(), Some("good"));
         assert_eq!(get(&client, "n1").await, None);
     }

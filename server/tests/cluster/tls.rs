@@ -63,9 +63,9 @@ fn prepare(count: usize, founders: usize) -> (Cluster, Authority) {
     let mut cluster = Cluster::prepare(count, &[]);
     let authority = Authority::new(cluster.path(), "ca");
     encrypt(&mut cluster, founders);
-    for index in 0..count {
+    for (index, member) in cluster.members.iter_mut().enumerate() {
         let files = authority.certify(&format!("n{}", index + 1), &[&host(index)]);
-        certify(&mut cluster.members[index], &files);
+        certify(member, &files);
     }
     (cluster, authority)
 }

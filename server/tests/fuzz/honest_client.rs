@@ -84,7 +84,7 @@ impl HonestClient {
 /// Writes ascending numbers and reads each back.
 async fn work(client: Client, progress: Arc<Mutex<Progress>>) {
     let mut keys: Vec<_> = (0..KEYS as u64).collect();
-    for number in 0.. {
+    for number in 0..u64::MAX {
         let place = number as usize % KEYS;
         let key = keys[place];
         if let Err(error) = put(&client, &name(key), &number.to_string()).await {

@@ -128,7 +128,7 @@ async fn a_rolling_restart_fails_no_request() {
     assert_eq!(outcome.failed, Vec::<String>::new());
     assert!(outcome.slowest < ELECTION_TIMEOUT, "{:?}", outcome.slowest);
     assert_nothing_lost(&cluster, &outcome.written).await;
-    let end = [b'm'];
+    let end = *b"m";
     let request = RangeRequest {
         key: b"load/",
         range_end: &end,

@@ -5,7 +5,6 @@
 //! because reading a page of 100 MB would delay the timers of all other tasks.
 
 use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -210,12 +209,7 @@ impl ApiServers {
     }
 
     /// Receives the events after `revision`. Resumes at another member if the connection breaks.
-    async fn watch(
-        &self,
-        kind: usize,
-        resource: &Resource,
-        mut revision: i64,
-    ) -> LoadResult<Infallible> {
+    async fn watch(&self, kind: usize, resource: &Resource, mut revision: i64) -> LoadResult<!> {
         let prefix = ObjectKind::ALL.get(kind).map(|it| it.prefix().to_owned());
         let prefix = Bytes::from(prefix.unwrap_or(format!("/registry/resource-{kind}/")));
         loop {
@@ -280,7 +274,7 @@ impl ApiServers {
     }
 
     /// Compacts as Kubernetes does: up to the revision that was current at the previous compaction.
-    async fn compact(&self, interval: Duration) -> LoadResult<Infallible> {
+    async fn compact(&self, interval: Duration) -> LoadResult<!> {
         let mut due = self.start;
         loop {
             let request = CompactionRequest {

@@ -2,7 +2,6 @@
 //! such a watch after a broken stream, and ends it for good after the error `no leader`.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::future::pending;
 
 use bytes::Bytes;
@@ -19,7 +18,7 @@ use crate::tuning::WATCH_REOPEN_STEP;
 pub(super) const WATCHES: u32 = 48;
 
 /// Runs the watches, and counts those that end.
-pub(super) async fn run(client: &Balancer, ended: &Cell<usize>) -> Infallible {
+pub(super) async fn run(client: &Balancer, ended: &Cell<usize>) -> ! {
     let watch = async |number: u32| {
         while !is_refused(client).await.unwrap_or(false) {
             // Clients at different distances notice a failure one after the other.

@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -36,14 +35,14 @@ impl<'a> TimedWatcher<'a> {
 
     /// Watches from the first revision on. If the watch is closed, resumes it after the last event,
     /// as etcd's client does.
-    pub(super) async fn run(&self, client: &Balancer) -> Infallible {
+    pub(super) async fn run(&self, client: &Balancer) -> ! {
         loop {
             self.watch_once(client).await;
             sleep(RECONNECT_BACKOFF).await;
         }
     }
 
-    async fn watch_once(&self, client: &Balancer) -> Option<Infallible> {
+    async fn watch_once(&self, client: &Balancer) -> Option<!> {
         let mut request = WatchRequest::default();
         let create = request.create_request.get_or_insert_default();
         create.key = Bytes::from_static(KEYS.start);

@@ -7,7 +7,6 @@
 
 use std::cell::Cell;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -107,7 +106,7 @@ impl Bystander {
 
     /// Runs `etcdctl`, and records and restarts it whenever it exits. Fails if `etcdctl` cannot be
     /// started.
-    pub(super) async fn run(&self, scene: &Scene<'_>, etcdctl: &Path) -> Result<Infallible> {
+    pub(super) async fn run(&self, scene: &Scene<'_>, etcdctl: &Path) -> Result<!> {
         if matches!(self.role, Role::LockWaiter | Role::Rival) {
             sleep(HOLDER_HEAD_START).await;
         }

@@ -3,8 +3,6 @@
 //! etcd's Go client abandons a lease after one TTL without an answer, so it cannot show whether the
 //! cluster would have kept the lease.
 
-use std::convert::Infallible;
-
 use itertools::Itertools;
 use tokio::time::{Instant, sleep};
 use varve_etcd_api::{
@@ -40,7 +38,7 @@ impl Holder {
 
     /// Keeps a lease alive. Whenever the cluster expires it, records the loss and grants a new
     /// lease.
-    pub(super) async fn run(self, scene: &Scene<'_>) -> Infallible {
+    pub(super) async fn run(self, scene: &Scene<'_>) -> ! {
         let member = self.number as usize % MEMBERS.len();
         let (kind, name) = if self.is_bound {
             let name = format!("holder {} at {}", self.number, node_name(member));
@@ -87,7 +85,7 @@ impl Holder {
 
 /// Repeatedly grants a short lease without renewing it, and records for how long each lease
 /// outlives its TTL.
-pub(super) async fn abandon_leases(scene: &Scene<'_>) -> Infallible {
+pub(super) async fn abandon_leases(scene: &Scene<'_>) -> ! {
     const NAME: &str = "dead holder";
     let request = range_request(format!("held/{NAME}").as_bytes(), b"", 0, false);
     loop {

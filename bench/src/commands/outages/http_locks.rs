@@ -4,8 +4,6 @@
 //! Such a client moves to the next member if a connection fails or times out. After an error reply
 //! it retries at the same member. A program that uses python-etcd directly would see that error.
 
-use std::convert::Infallible;
-
 use itertools::Itertools;
 use tokio::time::{Instant, sleep};
 use varve_client::http::{HttpClient, HttpError, HttpReply, Method};
@@ -34,7 +32,7 @@ impl HttpLock {
         kinds.map(|(api, home)| Self { api, home })
     }
 
-    pub(super) async fn run(self, scene: &Scene<'_>) -> Infallible {
+    pub(super) async fn run(self, scene: &Scene<'_>) -> ! {
         let name = format!("{:?} client of {}", self.api, node_name(self.home));
         let mut member = self.home;
         loop {

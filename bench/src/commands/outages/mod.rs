@@ -18,7 +18,6 @@ mod schedule;
 mod writers;
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -191,13 +190,13 @@ async fn run_clients(
     scene: &Scene<'_>,
     bystanders: &[Bystander],
     writer: &SteadyWriter,
-) -> Result<Infallible> {
+) -> Result<!> {
     let newest_term = Cell::new(0);
     let mut patients = vec![(scene::connect(&scene.endpoints).await?, "all".to_owned())];
     for (member, endpoint) in scene.endpoints.chunks(1).enumerate() {
         patients.push((scene::connect(endpoint).await?, node_name(member)));
     }
-    let mut own: Vec<LocalBoxFuture<'_, Infallible>> = vec![Box::pin(writer.run(scene))];
+    let mut own: Vec<LocalBoxFuture<'_, !>> = vec![Box::pin(writer.run(scene))];
     for member in MEMBERS {
         own.push(Box::pin(writers::write_and_read_back(scene, member)));
         own.push(Box::pin(probes::probe(scene, member)));
@@ -232,7 +231,7 @@ async fn run_clients(
     clients.next().await.expect("a run has clients")
 }
 
-async fn compact_regularly(scene: &Scene<'_>) -> Infallible {
+async fn compact_regularly(scene: &Scene<'_>) -> ! {
     loop {
         sleep(OUTAGE_COMPACTION_INTERVAL).await;
         // Without a quorum the compaction fails, and the next one makes up for it.

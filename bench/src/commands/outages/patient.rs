@@ -1,8 +1,6 @@
 //! The clients that wait long for each answer, and repeat no failed request, as programs with etcd's
 //! libraries do.
 
-use std::convert::Infallible;
-
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::interval;
@@ -16,11 +14,7 @@ use crate::tuning::{PATIENT_CALL_INTERVAL, PATIENT_CALL_TIMEOUT};
 const KEY: &[u8] = b"patient";
 
 /// Starts a put and a linearizable get at each interval, whether or not earlier ones are answered.
-pub(super) async fn write_and_read(
-    scene: &Scene<'_>,
-    client: &Balancer,
-    name: String,
-) -> Infallible {
+pub(super) async fn write_and_read(scene: &Scene<'_>, client: &Balancer, name: String) -> ! {
     let call = async |harm, path, request| {
         let fault = scene.journal.fault_count();
         if let Err(error) = ask::<()>(client, PATIENT_CALL_TIMEOUT, path, request).await {

@@ -1,7 +1,6 @@
 //! The clients that monitor the members: health probes with a deadline, and a count of elections.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 
 use prost::Message;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -21,7 +20,7 @@ const SERVING: u32 = 1;
 /// Probes a member with a health check and a serializable read, and records each failure. If a
 /// fault has stopped the member, its failures are ignored until it has passed both probes again, as
 /// with a startup probe of Kubernetes.
-pub(super) async fn probe(scene: &Scene<'_>, member: usize) -> Infallible {
+pub(super) async fn probe(scene: &Scene<'_>, member: usize) -> ! {
     let is_stopped = || scene.stopped.borrow().contains(&member);
     let mut has_been_down = false;
     loop {
@@ -62,7 +61,7 @@ pub(super) async fn count_elections(
     scene: &Scene<'_>,
     member: usize,
     newest_term: &Cell<u64>,
-) -> Infallible {
+) -> ! {
     loop {
         if let Some(term) =
             leading_term(scene.journal.program.target, &scene.endpoints[member]).await

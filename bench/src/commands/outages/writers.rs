@@ -3,7 +3,6 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::future::pending;
 use std::time::Instant;
 
@@ -37,7 +36,7 @@ pub(super) struct SteadyWriter {
 impl SteadyWriter {
     const NAME: &str = "steady writer";
 
-    pub(super) async fn run(&self, scene: &Scene<'_>) -> Infallible {
+    pub(super) async fn run(&self, scene: &Scene<'_>) -> ! {
         let put = async || {
             let answer = put(&scene.anywhere, FAILOVER_CALL_TIMEOUT, BUSY_KEY, b"x").await;
             if answer.is_ok() {
@@ -140,7 +139,7 @@ impl OwnWrites {
 }
 
 /// Writes at one member with short deadlines, and reads all its keys after each acknowledged put.
-pub(super) async fn write_and_read_back(scene: &Scene<'_>, member: usize) -> Infallible {
+pub(super) async fn write_and_read_back(scene: &Scene<'_>, member: usize) -> ! {
     let client = &scene.members[member];
     let folder = format!("own/{}", node_name(member));
     let name = format!("writer at {}", node_name(member));

@@ -5,7 +5,6 @@
 //! milliseconds, which last seconds on the members' accelerated clock.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -124,7 +123,7 @@ impl Load {
     }
 
     /// Runs all clients, with at most `rate` updates per second of the members' time.
-    pub(super) async fn run(&self, rate: u32) -> Infallible {
+    pub(super) async fn run(&self, rate: u32) -> ! {
         let period = self.clock.real(Duration::from_secs(WRITERS.into())) / rate;
         let writers = (0..WRITERS).map(|writer| self.update_objects(writer, period).boxed_local());
         let mut clients: FuturesUnordered<_> = writers.collect();
@@ -147,7 +146,7 @@ impl Load {
         &self,
         time: Duration,
         work: impl AsyncFn(&Self) -> Result<(), ClientError>,
-    ) -> Infallible {
+    ) -> ! {
         loop {
             self.clock.sleep(time).await;
             if work(self).await.is_err() {
@@ -156,7 +155,7 @@ impl Load {
         }
     }
 
-    async fn update_objects(&self, writer: u32, period: Duration) -> Infallible {
+    async fn update_objects(&self, writer: u32, period: Duration) -> ! {
         let mut ticks = interval(period.max(Duration::from_millis(1)));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut revisions = [0; OBJECTS_OF_A_WRITER];
@@ -205,7 +204,7 @@ impl Load {
     }
 
     /// Watches the pods, and reopens the watch after an error.
-    async fn watch(&self, client: &Client) -> Infallible {
+    async fn watch(&self, client: &Client) -> ! {
         loop {
             let mut watch =
                 client.watch(&WatchRequest::new(b"/registry/pods/", b"/registry/pods0"));

@@ -2,7 +2,6 @@
 //! share this thread, because the nodes need the other cores.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
@@ -154,7 +153,7 @@ async fn open(args: &WatchLoadArgs, number: usize, link: &mut Admin) -> FanoutRe
 }
 
 /// Receives the events of a connection until it fails.
-async fn follow(link: &mut Admin, worker: &RefCell<Worker>) -> FanoutResult<Infallible> {
+async fn follow(link: &mut Admin, worker: &RefCell<Worker>) -> FanoutResult<!> {
     loop {
         let mut now = Instant::now();
         let mut count = 0;

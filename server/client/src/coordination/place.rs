@@ -1,6 +1,5 @@
 //! Acquires and releases the first position in the server's queue for a lock or an election.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
@@ -52,7 +51,7 @@ impl QueueHead {
             })
         });
         let place = waiting.await;
-        drop::<oneshot::Receiver<Infallible>>(present);
+        drop::<oneshot::Receiver<!>>(present);
         place.unwrap_or_else(|_| Err(ApiError::RequestCanceled.into()))
     }
 
@@ -101,7 +100,7 @@ async fn resign(client: &Client, leader: LeaderKey) -> Result<(), ClientError> {
 async fn wait_first<R: Joined>(
     client: &Client,
     request: &Request<'_>,
-    caller: &mut oneshot::Sender<Infallible>,
+    caller: &mut oneshot::Sender<!>,
 ) -> Result<Answer<R>, ClientError> {
     loop {
         let failure = match ask(client, request, caller).await {
@@ -128,7 +127,7 @@ async fn wait_first<R: Joined>(
 async fn ask<R: Joined>(
     client: &Client,
     request: &Request<'_>,
-    caller: &mut oneshot::Sender<Infallible>,
+    caller: &mut oneshot::Sender<!>,
 ) -> Result<Answer<R>, CallError> {
     let connection = client.any_connection().await.map_err(CallError::unsent)?;
     let mut stream = Arc::clone(&connection).open_stream(request).await?;

@@ -182,7 +182,7 @@ impl Guarded {
         let ticket = ticket.map_err(|error| WireError::internal(error.to_string()))??;
         let header = tokio::select! {
             header = self.await_turn(&queue, &ticket) => header?,
-            never = ticket.keep_alive() => match never {},
+            never = ticket.keep_alive() => never,
             error = self.leader_lost() => return Err(error),
         };
         // The client may have lost access while it waited.

@@ -1,6 +1,5 @@
 //! A client's key in the wait queue of a lock or election.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -124,9 +123,9 @@ impl Ticket {
     }
 
     /// Renews the lease while the client waits, if the node has granted it.
-    pub(super) async fn keep_alive(&self) -> Infallible {
+    pub(super) async fn keep_alive(&self) -> ! {
         if !self.owns_lease {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         loop {
             tokio::time::sleep(Duration::from_secs(OWN_LEASE_TTL as u64 / 3)).await;

@@ -60,7 +60,7 @@ async fn measure(args: &BigArgs) -> Result<bool> {
     let mut runner = Runner::new(Some(&place), &args.output, json!({}))?;
     println!(
         "{}: {} keys of {KEY_BYTES} bytes, values of {}, {} MB; limit {} MB, page cache included",
-        &args.engine,
+        args.engine,
         grouped(f64::from(args.keys)),
         args.data.value_size.most,
         payload / 1_000_000,

@@ -232,7 +232,7 @@ impl CompressedBatch<'_> {
         let bytes = composed.or_else(|| {
             let body = new.body().filter(|_| !self.is_hurried)?;
             let base_key = bases::key_of(offer.id);
-            let place = Some(offer.place).filter(|_| offer.needs_promotion);
+            let place = offer.needs_promotion.then_some(offer.place);
             let place = place.unwrap_or((OWN_TREE, &base_key));
             // An unreadable base must not fail the put.
             let base = layer

@@ -49,7 +49,7 @@ pub(super) async fn answer(service: &Guarded, name: &str, request: Request<Incom
         (Method::GET, _) => message(StatusCode::NOT_FOUND, "Not found"),
         (Method::POST, "") => match urls_of(service, request).await {
             Ok(urls) => add(service, urls).await,
-            Err(refused) => refused,
+            Err(refused) => *refused,
         },
         (Method::PUT | Method::DELETE, "") => wrong_method("GET, POST"),
         (Method::PUT, name) => {
@@ -58,7 +58,7 @@ pub(super) async fn answer(service: &Guarded, name: &str, request: Request<Incom
             };
             let update = match urls_of(service, request).await {
                 Ok(peer_urls) => MemberUpdateRequest { id, peer_urls },
-                Err(refused) => return refused,
+                Err(refused) => return *refused,
             };
             change(service, id, name, service.update_member(&update)).await
         }
@@ -90,13 +90,13 @@ fn no_such(name: &str) -> Reply {
 }
 
 /// Returns the peer URLs in the body of a request, or the refusal.
-async fn urls_of(service: &Service, request: Request<Incoming>) -> Result<Vec<String>, Reply> {
+async fn urls_of(service: &Service, request: Request<Incoming>) -> Result<Vec<String>, Box<Reply>> {
     let kind = content_type(&request);
     if kind.split(';').next().map(str::trim) != Some(JSON) {
         let text = format!("Bad Content-Type {kind}, accept {JSON}");
-        return Err(message(StatusCode::UNSUPPORTED_MEDIA_TYPE, &text));
+        return Err(Box::new(message(StatusCode::UNSUPPORTED_MEDIA_TYPE, &text)));
     }
-    let bad = |text: String| message(StatusCode::BAD_REQUEST, &text);
+    let bad = |text: String| Box::new(message(StatusCode::BAD_REQUEST, &text));
     let body = request::read_short(service, request, MAX_BODY_BYTES).await;
     let body = body.map_err(|error| bad(error.to_string()))?;
     let urls: Urls = serde_json::from_slice(&body).map_err(|error| bad(error.to_string()))?;

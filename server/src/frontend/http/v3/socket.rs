@@ -1,7 +1,6 @@
 //! Calls over WebSockets. A WebSocket is one call: the client's messages are its requests, and each
 //! line of its reply is a message.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
@@ -132,7 +131,7 @@ async fn serve(caller: Caller<'_>, path: &str, connection: Upgraded) {
 }
 
 /// Keeps a stopping member running until this future is dropped, if the client has begun its request.
-async fn delay_stop(service: &Service, socket: &WebSocket) -> Infallible {
+async fn delay_stop(service: &Service, socket: &WebSocket) -> ! {
     let mut finishing = service.finishing();
     let _ = finishing.wait_for(|has_begun| *has_begun).await;
     let _kept = socket.has_input_begun().then_some(finishing);

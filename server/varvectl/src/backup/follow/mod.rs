@@ -18,7 +18,6 @@ mod report;
 mod retention;
 mod transfer;
 
-use std::convert::Infallible;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -106,7 +105,7 @@ struct Follower<'a> {
 
 /// Backs up the cluster continuously, until the cluster rejects this user or another backup process
 /// takes over.
-pub(crate) async fn run(args: &FollowArgs, settings: &Settings) -> CtlResult<Infallible> {
+pub(crate) async fn run(args: &FollowArgs, settings: &Settings) -> CtlResult<!> {
     if args.interval < Duration::from_millis(10) || args.full_interval < Duration::from_secs(1) {
         bail_args!("--interval must be at least 10ms, and --full-interval at least 1s");
     }
@@ -180,7 +179,7 @@ impl<'a> Follower<'a> {
         })
     }
 
-    async fn follow(mut self) -> Result<Infallible, Halt> {
+    async fn follow(mut self) -> Result<!, Halt> {
         let mut next_attempt = Instant::now();
         let mut next_cleanup = Instant::now();
         loop {

@@ -19,7 +19,6 @@ mod position;
 mod resume;
 mod survey;
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -226,7 +225,7 @@ struct Mirror {
 
 impl Mirror {
     /// Mirrors changes from the progress marker on, until an error occurs.
-    async fn run(&mut self) -> Result<Infallible, Stop> {
+    async fn run(&mut self) -> Result<!, Stop> {
         let any = RangeRequest::key(MARKERS.as_bytes());
         let source = self.source.range(&any).await?.header;
         let mut marker = self.find_marker(source.cluster_id).await?;
@@ -237,7 +236,7 @@ impl Mirror {
     }
 
     /// Mirrors each change after the marker, until the connection to the source breaks.
-    async fn follow(&mut self, marker: &mut Marker, cluster_id: u64) -> Result<Infallible, Stop> {
+    async fn follow(&mut self, marker: &mut Marker, cluster_id: u64) -> Result<!, Stop> {
         let mut done = marker.position.unwrap_or_default();
         let (key, range_end) = prefix_range(&self.from);
         let watch = self.source.watch(&WatchRequest {
