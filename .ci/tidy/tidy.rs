@@ -28,7 +28,7 @@ const RAFT_LAYERS: &str = "lib bin tests fuzz simulation node consensus snapshot
 /// The modules of `varve-engine`, from the top layer down: the stores, the engines, their trait and the
 /// log, and utilities.
 const ENGINE_LAYERS: &str = "lib db trace pipeline mvcc
-    conformance engines btree compression
+    conformance engines layered btree compression
     backend wal task disk
     activity job buckets forward sync threads mutations random varint tuning";
 

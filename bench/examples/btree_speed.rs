@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use varve_bench::engines::data::{self, Key};
 use varve_bench::{Table, grouped};
-use varve_engine::backend::{Backend, Batch, Direction, TreeId};
+use varve_engine::backend::{Backend, Batch, BatchHint, Direction, TreeId};
 use varve_engine::btree::{Btree, Options};
 use varve_engine::disk::psync::PsyncDisk;
 use varve_harness::machine::processor_ns;
@@ -147,7 +147,10 @@ fn write(store: &Btree, keys: &[Key], round: u8) -> AnyResult<()> {
     in_batches(store, keys, |batch, part| {
         for group in part.chunks(PREFETCH) {
             let soon: Vec<&[u8]> = group.iter().map(|key| &key[..]).collect();
-            batch.prefetch(TREE, &soon);
+            batch.hint(BatchHint::Prefetch {
+                tree: TREE,
+                keys: &soon,
+            });
             for key in group {
                 if round == 1 {
                     black_box(batch.get(TREE, key)?);

@@ -1,4 +1,7 @@
 //! Methods that a wrapper passes on unchanged.
+//!
+//! A wrapper that implements a trait denies `clippy::missing_trait_methods`, so that it never gets
+//! a default in place of the method that it wraps.
 
 /// Implements each method by calling the method of the same name on a field.
 macro_rules! forward {

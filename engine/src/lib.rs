@@ -108,6 +108,8 @@ mod forward;
 #[doc(hidden)]
 pub mod job;
 #[doc(hidden)]
+pub mod layered;
+#[doc(hidden)]
 pub mod mutations;
 #[doc(hidden)]
 pub mod mvcc;

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use varve_engine::backend::{Backend, BackendError};
+use varve_engine::backend::BackendError;
 use varve_engine::disk::Disk;
+use varve_engine::layered::LayeredStore;
 
 use crate::membership::initial_cluster::InitialCluster;
 use crate::membership::{Member, Membership};
@@ -13,7 +14,7 @@ use crate::paths::member_dir;
 use crate::tuning::{BASE_REQUEST_TIMEOUT, MIN_DISK_STALL_TIMEOUT, MIN_TICK, TICKS_PER_HEARTBEAT};
 
 /// Opens the store in the file at a path, or creates it.
-pub type StoreOpener = Arc<dyn Fn(&Path) -> Result<Arc<dyn Backend>, BackendError> + Send + Sync>;
+pub type StoreOpener = Arc<dyn Fn(&Path) -> Result<LayeredStore, BackendError> + Send + Sync>;
 
 /// A running cluster to join.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 use varve_engine::backend::Options;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::engines::registry::open_store;
+use varve_engine::layered::LayeredStore;
 use varve_power::{check_database, check_engine};
 
 #[path = "../../../engine/tests/flawed/mod.rs"]
@@ -22,6 +23,7 @@ fn the_btree_recovers_after_a_power_loss() {
     let folder = tempfile::tempdir().unwrap();
     let has_run = check_engine("btree", folder.path(), |path| {
         open_store("btree", &PsyncDisk::new(), path, &Options::default())
+            .map(LayeredStore::into_engine)
     });
     report_unless(has_run.unwrap());
 }

@@ -46,6 +46,7 @@ impl<S> Drop for Held<S> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<S: Snapshot> Read for Held<S> {
     forward! { state:
         fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>>;
@@ -56,10 +57,11 @@ impl<S: Snapshot> Read for Held<S> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<S: Snapshot> Snapshot for Held<S> {
     forward! { state:
         fn applied(&self) -> Applied;
         fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool;
-        fn note_damage(&self, what: &str);
+        fn saved_bytes(&self) -> i64;
     }
 }

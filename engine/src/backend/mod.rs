@@ -21,39 +21,35 @@
 //! | [`Snapshot`] | `applied` |
 //! | [`Batch`] | `put`, `delete`, `publish` |
 //!
-//! An engine in C or C++ is a shared library with the methods of a [`Database`].
+//! An engine that returns disk space or finds damage also implements [`Space`], [`Scrub`] or
+//! [`BatchUpkeep`]. An engine in C or C++ is a shared library with the methods of a [`Database`].
 //!
 //! `ENGINES.md` is the guide to writing one.
 
+mod damage;
 pub(crate) mod error;
 pub(crate) mod held;
-pub(crate) mod lookahead;
-mod lost;
+mod hints;
+mod maintenance;
 pub(crate) mod names;
 mod released;
-#[doc(hidden)]
-pub mod scrub;
 mod settings;
 mod traits;
 mod types;
-mod upkeep;
 
+pub use damage::Damage;
+pub(crate) use damage::DamageLog;
 pub use error::{BackendError, Result};
-#[doc(hidden)]
-pub use lookahead::Lookahead;
-pub(crate) use lost::{keys_around, lost_spans};
+pub use hints::{BatchHint, Placement, StoreHint};
+pub use maintenance::{BatchUpkeep, CheckpointReason, Scrub, ScrubStep, Space};
 pub use names::names;
 pub use released::*;
-pub(crate) use scrub::DamageLog;
-pub use scrub::{Damage, ScrubStats, ScrubStep, Scrubber};
 pub use settings::Settings;
+pub(crate) use traits::first_key;
 pub use traits::{Backend, Batch, Read, Snapshot};
-pub(crate) use traits::{first_key, put_with_copy};
 pub(crate) use types::{ALL_KEYS, PackedEntries, break_if, break_on_error, successor};
 pub use types::{
-    Applied, Bounds, CheckReport, Direction, Encoding, Entry, Header, Headers, Keep, KeySpan,
-    ListVisitor, Listed, MAX_TREES, Peek, PeekVisitor, Stats, Sums, TreeId, Unerased, VacuumExtent,
-    ValueStats, Version, Visitor, is_empty,
+    Applied, Bounds, CheckReport, Direction, Entry, Header, Headers, Keep, KeySpan, ListVisitor,
+    Listed, MAX_TREES, Peek, PeekVisitor, Stats, Sums, TreeId, Unerased, VacuumExtent, ValueStats,
+    Version, Visitor, is_empty,
 };
-pub(crate) use upkeep::CheckpointPace;
-pub use upkeep::{CheckpointReason, Upkeep};

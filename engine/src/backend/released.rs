@@ -11,6 +11,8 @@ pub use crate::engines::registry::{
 };
 #[doc(inline)]
 pub use crate::job::JobStatus;
+#[doc(inline)]
+pub use crate::layered::{ScrubStats, Upkeep};
 
 /// A test suite for any storage engine: start with [`check_database`](conformance::check_database), or
 /// with [`Suite`](conformance::Suite) for a [`Backend`](super::Backend).

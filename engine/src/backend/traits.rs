@@ -1,16 +1,17 @@
-//! The traits that a storage engine implements.
+//! The traits through which a storage engine is read and written. Its [maintenance](super::maintenance)
+//! stands apart.
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::error::Result;
-use super::scrub::{Damage, ScrubStep};
+use super::hints::{BatchHint, Placement, StoreHint};
+use super::maintenance::{BatchUpkeep, NoMaintenance, Scrub, Space};
 use super::types::{
-    ALL_KEYS, Applied, Bounds, CheckReport, Direction, Encoding, Entry, Headers, Keep, ListVisitor,
-    Listed, MAX_TREES, Peek, PeekVisitor, Stats, Sums, TreeId, VacuumExtent, ValueStats, Visitor,
+    ALL_KEYS, Applied, Bounds, CheckReport, Direction, Entry, Keep, MAX_TREES, Peek, PeekVisitor,
+    Stats, Sums, TreeId, Visitor,
 };
-use super::upkeep::CheckpointReason;
 
 /// A storage engine.
 pub trait Backend: Send + Sync {
@@ -40,33 +41,16 @@ pub trait Backend: Send + Sync {
     /// Returns the log position of the last checkpoint.
     fn durable(&self) -> Applied;
 
-    // ---- Optional: a fast shutdown, and no waits for the disk. ----
+    // ---- Optional. ----
 
-    /// Announces that the store is about to be closed. From now on, a long checkpoint may give up,
-    /// and return the log position of the previous checkpoint.
-    fn hurry(&self) {}
-
-    /// Reads the store into memory, and keeps the kernel from evicting it while it is open. If the
-    /// engine or the system cannot do that, warns and continues without. For a large store, checkpoints
-    /// and [`Backend::truncate_step`] may do most of the work.
-    fn lock_in_memory(&self) {
-        tracing::warn!("engine {} cannot lock its store in memory", self.name());
+    /// Tells the engine how it will be used. Returns whether the engine follows the hint.
+    fn hint(&self, _hint: StoreHint) -> bool {
+        false
     }
-
-    /// Announces that `count` writes of random keys follow at once, as in crash recovery. If they will
-    /// touch most of the store, the engine may read it in larger pieces. The hint holds until the next call.
-    fn expect_writes(&self, _count: u64) {}
-
-    // ---- Optional: statistics and checks. ----
 
     /// Returns sizes and the number of readers.
     fn stats(&self) -> Stats {
         Stats::default()
-    }
-
-    /// Returns statistics of the value log, if the engine has one.
-    fn value_stats(&self) -> ValueStats {
-        ValueStats::default()
     }
 
     /// Checks everything stored.
@@ -83,114 +67,14 @@ pub trait Backend: Send + Sync {
         Ok(report)
     }
 
-    /// Reads the next part of the durable state from the disk, about `budget_bytes`, and verifies
-    /// it: see [`scrub`](super::scrub). The store remembers the scrub's position. A checkpoint
-    /// waits for the step.
-    ///
-    /// The default ends a pass without reading. The scrub then reads the [entries](Backend::scrub_snapshot).
-    fn scrub_step(&self, _budget_bytes: u64) -> ScrubStep {
-        ScrubStep {
-            is_finished: true,
-            ..ScrubStep::default()
-        }
+    /// Returns the part of the engine that manages its disk space.
+    fn space(&self) -> &dyn Space {
+        &NoMaintenance
     }
 
-    /// Returns the encoded position of [`Backend::scrub_step`] in its scrub pass, or no bytes at
-    /// its start.
-    fn scrub_position(&self) -> Vec<u8> {
-        Vec::new()
-    }
-
-    /// Continues a scrub pass at a [position](Backend::scrub_position) from before the store was
-    /// opened.
-    fn resume_scrub(&self, _position: &[u8]) {}
-
-    /// Returns the newest published state for a scrub that reads all entries. These reads should
-    /// not fill a cache, which would hide damage in the files from the next scrub pass.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Backend::snapshot`].
-    fn scrub_snapshot(&self) -> Result<Arc<dyn Snapshot>> {
-        self.snapshot()
-    }
-
-    /// Returns the damage found since the store was opened.
-    fn damage(&self) -> Damage {
-        Damage::default()
-    }
-
-    /// Tells the engine of damage that it may not see itself: a scrub of its entries has found it,
-    /// or an earlier process, and a cache may hide it. Later values must be readable without the
-    /// values that are stored now.
-    fn suspect_damage(&self) {}
-
-    /// Asks that the entries of `tree`, which is small, survive damage to any one page. This holds
-    /// from the next checkpoint on, for values that were put [near](Batch::put_near) their key or
-    /// [apart](Batch::put_apart).
-    fn keep_twice(&self, _tree: TreeId) {}
-
-    /// Lists the keys of `tree` in the newest state in order, until `visit` returns `Break`. The
-    /// B+tree reads no value, and goes on after a damaged page.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Read::get`], if the engine cannot go on.
-    fn list_keys(&self, tree: TreeId, visit: &mut ListVisitor<'_>) -> Result<()> {
-        let visit = &mut |key: &[u8], _: Peek<'_>| visit(Listed::Key(key));
-        (self.snapshot()?).peek_scan(tree, ALL_KEYS, Direction::Forward, visit)
-    }
-
-    // ---- Optional: when the engine needs free space, a checkpoint or a vacuum. ----
-
-    /// Whether the disk is full, and only [the reserve](Batch::use_reserve) has free space. The
-    /// node or embedded database should then admit only writes that free space.
-    fn lacks_room(&self) -> bool {
-        false
-    }
-
-    /// Returns the free bytes of the store's disk, or `u64::MAX` if they are unknown. Optional work
-    /// that needs much space waits until it fits.
-    fn free_bytes(&self) -> u64 {
-        u64::MAX
-    }
-
-    /// Whether the engine needs a checkpoint, for example to free pages. `has_time` says that a
-    /// checkpoint would not slow down writers now.
-    fn wants_checkpoint(&self, _has_time: bool) -> bool {
-        false
-    }
-
-    /// Returns why [`Backend::wants_checkpoint`] is true, for the diagnostic log.
-    fn checkpoint_reason(&self, has_time: bool) -> Option<CheckpointReason> {
-        let is_wanted = self.wants_checkpoint(has_time);
-        is_wanted.then_some(CheckpointReason::Engine)
-    }
-
-    /// Whether a vacuum would free much disk space. `idle` says that nothing was written for a
-    /// while.
-    fn wants_vacuum(&self, _idle: bool) -> bool {
-        false
-    }
-
-    /// Asks for a vacuum, which gives space back to the file system. Any thread may call this at any time,
-    /// also during a step of another vacuum. [`Batch::vacuum_step`] and checkpoints do the work, until
-    /// [`Backend::vacuums`] is false.
-    fn start_vacuum(&self, _extent: VacuumExtent) {}
-
-    /// Whether a vacuum is running.
-    fn vacuums(&self) -> bool {
-        false
-    }
-
-    /// Gives up to `max_bytes` that a vacuum has emptied back to the file system. Returns false if
-    /// there was nothing to give back.
-    ///
-    /// From the first call on, checkpoints leave this work to the caller, which must therefore
-    /// call it regularly. Until then, a checkpoint gives everything back at once.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Backend::checkpoint`].
-    fn truncate_step(&self, _max_bytes: u64) -> Result<bool> {
-        Ok(false)
+    /// Returns the part of the engine that finds damage.
+    fn scrub(&self) -> &dyn Scrub {
+        &NoMaintenance
     }
 }
 
@@ -268,12 +152,8 @@ pub trait Snapshot: Read + Send + Sync {
         false
     }
 
-    /// Reports a value that the engine has returned, but that its reader cannot decode. The engine
-    /// counts it in [`Backend::damage`].
-    fn note_damage(&self, _what: &str) {}
-
     /// Returns by how many bytes the sums of all trees exceed the stored keys and values, because
-    /// [headers](Batch::keep_headers) have named other lengths.
+    /// [headers](BatchHint::Headers) have named other lengths.
     fn saved_bytes(&self) -> i64 {
         0
     }
@@ -348,119 +228,28 @@ pub trait Batch: Read {
         value: &[u8],
         keep: Keep<'_>,
     ) -> Result<()> {
-        put_with_copy(self, tree, key, value, keep)
-    }
-
-    /// Puts a value that scans read whenever they pass its key. An engine with key-value separation
-    /// stores the value inline, unless the value is long.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Batch::put`].
-    fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
+        let kept = keep.value(self.get(tree, key)?);
+        self.put(keep.tree, keep.key, &kept)?;
         self.put(tree, key, value)
     }
 
-    /// Puts a value that must survive damage to other values, so it shares no page with them.
+    /// Puts a value that should lie at a certain place, if the engine stores values apart from their keys.
     ///
     /// # Errors
     /// Returns the errors of [`Batch::put`].
-    fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
+    fn put_placed(&mut self, tree: TreeId, key: &[u8], value: &[u8], _at: Placement) -> Result<()> {
         self.put(tree, key, value)
     }
 
-    /// Makes the rest of the batch store the header of each value beside its key, and count the
-    /// value with the length that the header names. Returns false if the engine cannot.
-    fn keep_headers(&mut self, _headers: Arc<dyn Headers>) -> bool {
+    /// Tells the engine what the batch will do. Returns whether the engine follows the hint.
+    fn hint(&mut self, _hint: BatchHint<'_>) -> bool {
         false
     }
 
-    /// Like [`Batch::put`], or with `keep` like [`Batch::put_and_keep`], if the engine can make use of
-    /// `encoding`. `value` may lack the bytes that are encoded. Returns false, and changes nothing, if
-    /// the engine cannot. Only the layer of compression implements this.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Batch::put`].
-    fn put_encoded(
-        &mut self,
-        _tree: TreeId,
-        _key: &[u8],
-        _value: &[u8],
-        _keep: Option<Keep<'_>>,
-        _encoding: Encoding<'_>,
-    ) -> Result<bool> {
-        Ok(false)
+    /// Returns the maintenance that the engine does as a part of this batch.
+    fn upkeep(&mut self) -> &mut dyn BatchUpkeep {
+        Box::leak(Box::new(NoMaintenance)) // It has no size, so nothing is allocated.
     }
-
-    /// Whether [`Batch::put_and_keep`] is faster than two puts, for an old value of `length` bytes that
-    /// the caller has read already.
-    fn keeps_without_copy(&self, _length: usize) -> bool {
-        false
-    }
-
-    /// Makes sure that about `bytes` more can be stored. Changes no entry. Background work calls
-    /// this first, so that the last free space is left for client commands.
-    ///
-    /// # Errors
-    /// `Io` if the disk is full. The batch stays usable.
-    fn reserve(&mut self, _bytes: usize) -> Result<()> {
-        Ok(())
-    }
-
-    /// Lets the rest of the batch use the space that the engine reserves for a full disk. This is
-    /// for changes that free space, and for changes that can no longer be rejected.
-    fn use_reserve(&mut self) {}
-
-    /// Removes the entries of the [lost](Listed::Lost) page that would hold `key`, so that its keys
-    /// can be written again. Does nothing if that page is readable.
-    ///
-    /// # Errors
-    /// Those [of changes](Batch#errors-of-changes).
-    fn discard_lost(&mut self, _tree: TreeId, _key: &[u8]) -> Result<()> {
-        Ok(())
-    }
-
-    /// Notes that the batch leaves out writes to lost pages. Their entries are outdated then, so the
-    /// engine must not bring them back.
-    fn outdate_lost(&mut self) {}
-
-    // ---- Optional: hints about coming reads, and the work of a vacuum. ----
-
-    /// Loads the leaves of `keys` into the processor's cache. Works best with a few dozen
-    /// keys at a time.
-    fn prefetch(&self, _tree: TreeId, _keys: &[&[u8]]) {}
-
-    /// Starts reading the leaves of `keys` from the disk, and with `whole` also values that
-    /// are stored on pages of their own. Works best with some hundred keys at a time.
-    fn read_ahead(&mut self, _tree: TreeId, _keys: &[&[u8]], _whole: bool) {}
-
-    /// Tells the engine that many writes wait for this batch, so that it should save time rather than
-    /// space.
-    fn prefer_speed(&mut self) {}
-
-    /// Does one step of a vacuum, a few MiB. Returns whether there is more to do. Changes
-    /// no entry.
-    ///
-    /// # Errors
-    /// Those [of changes](Batch#errors-of-changes).
-    fn vacuum_step(&mut self) -> Result<bool> {
-        Ok(false)
-    }
-}
-
-/// The default of [`Batch::put_and_keep`]: copies the old value.
-pub(crate) fn put_with_copy<B: Batch + ?Sized>(
-    batch: &mut B,
-    tree: TreeId,
-    key: &[u8],
-    value: &[u8],
-    keep: Keep<'_>,
-) -> Result<()> {
-    let mut kept = keep.head.to_vec();
-    if let Some(old) = batch.get(tree, key)? {
-        kept.extend_from_slice(&old);
-    }
-    batch.put(keep.tree, keep.key, &kept)?;
-    batch.put(tree, key, value)
 }
 
 /// Returns the key at which a scan would start.

@@ -131,7 +131,7 @@ impl KeySpan {
     }
 }
 
-/// A finding of [`Backend::list_keys`](super::Backend::list_keys).
+/// A finding of [`Scrub::list_keys`](super::Scrub::list_keys).
 #[derive(Debug, Clone, Copy)]
 pub enum Listed<'l> {
     /// A key of the tree.
@@ -225,30 +225,21 @@ pub struct Keep<'k> {
     pub head: &'k [u8],
 }
 
-/// A compressed form of a value that its writer already has: see
-/// [`Batch::put_encoded`](super::Batch::put_encoded). Only the layer of
-/// [compression](crate::compression::compressed) can read it.
-#[derive(Debug, Clone, Copy)]
-pub struct Encoding<'e> {
-    /// The number of bytes of the value that precede those that it encodes.
-    pub(crate) start: usize,
-    /// The number of bytes that it encodes.
-    pub(crate) length: usize,
-    /// For a delta, the number of bytes at the end of the replaced value that are its base.
-    pub(crate) former_length: Option<usize>,
-    /// The delta, or else a zstd frame.
-    pub(crate) bytes: &'e [u8],
-    /// Whether the base of the delta is damaged, so that reads of the value must fail.
-    pub(crate) is_lost: bool,
+impl Keep<'_> {
+    /// Returns the value to store for the `old` one.
+    pub(crate) fn value(&self, old: Option<Cow<'_, [u8]>>) -> Vec<u8> {
+        [self.head, &old.unwrap_or_default()].concat()
+    }
 }
 
 /// Tells an engine how the values of a layer above it begin: see
-/// [`Batch::keep_headers`](super::Batch::keep_headers).
+/// [`BatchHint::Headers`](super::BatchHint::Headers).
 pub trait Headers: Send + Sync + std::fmt::Debug {
     /// Returns the header of the value `stored`, or `None` if it has none.
     fn header(&self, tree: TreeId, key: &[u8], stored: &[u8]) -> Option<Header>;
 
-    /// Describes the value with this `beginning`, if it is a version of a key.
+    /// Describes the value with this `beginning`, if it is a version of a key. No engine needs that.
+    #[doc(hidden)]
     fn version(&self, _tree: TreeId, _beginning: &[u8]) -> Option<Version> {
         None
     }
@@ -256,6 +247,7 @@ pub trait Headers: Send + Sync + std::fmt::Debug {
 
 /// A value that holds a version of a key. Only the layer of
 /// [compression](crate::compression::compressed) can read it.
+#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct Version {
     /// The number of bytes before the user's value.
@@ -320,11 +312,11 @@ pub struct ValueStats {
     pub stores_deltas: bool,
     /// Number of values since the store was opened that were stored as deltas.
     pub deltas: u64,
-    /// Number of deltas that were composed from an [`Encoding`], without reading a base.
+    /// Number of deltas that were composed from a delta in the log, without reading a base.
     pub composed_deltas: u64,
     /// Number of values since the store was opened that were compressed alone, and may become bases.
     pub packed_values: u64,
-    /// Number of such values that took their frame from an [`Encoding`].
+    /// Number of such values that took their frame from the log.
     pub adopted_frames: u64,
     /// Number of values that became the base of their successor, without a copy.
     pub promoted_values: u64,

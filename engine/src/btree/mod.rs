@@ -63,7 +63,8 @@ use self::store::TreeStore;
 use self::verify::{check, scrub};
 use crate::backend::{
     ALL_KEYS, Applied, Backend, Batch, CheckReport, CheckpointReason, Damage, Direction, KeySpan,
-    ListVisitor, Result, ScrubStep, Snapshot, Stats, TreeId, VacuumExtent, ValueStats, first_key,
+    ListVisitor, Result, Scrub, ScrubStep, Snapshot, Space, Stats, StoreHint, TreeId, VacuumExtent,
+    ValueStats, first_key,
 };
 use crate::disk::{Disk, recent_memory_bytes};
 use crate::tuning::{DENSE_WRITES_PER_SEGMENT, DIRTY_MEMORY_DIVISOR, MIN_DIRTY_BYTES};
@@ -171,24 +172,38 @@ impl Backend for Btree {
         self.store.durable().1
     }
 
-    fn hurry(&self) {
-        self.store.hurry();
+    fn hint(&self, hint: StoreHint) -> bool {
+        let page_file = self.store.page_file();
+        match hint {
+            StoreHint::Closing => self.store.hurry(),
+            StoreHint::LockInMemory => self.memory_lock.begin(page_file),
+            StoreHint::RandomWrites(count) => {
+                let segments = self.store.space().segments().count;
+                page_file.set_dense(count > DENSE_WRITES_PER_SEGMENT * segments);
+            }
+            StoreHint::KeepTwice(tree) => page_file.repairer().kept_twice = Some(tree),
+        }
+        true
     }
 
-    fn lock_in_memory(&self) {
-        self.memory_lock.begin(self.store.page_file());
+    fn stats(&self) -> Stats {
+        self.store.stats()
     }
 
-    fn expect_writes(&self, count: u64) {
-        let segments = self.store.space().segments().count;
-        let is_dense = count > DENSE_WRITES_PER_SEGMENT * segments;
-        self.store.page_file().set_dense(is_dense);
+    fn check(&self) -> Result<CheckReport> {
+        check(&self.store)
     }
 
-    fn wants_checkpoint(&self, has_time: bool) -> bool {
-        self.checkpoint_reason(has_time).is_some()
+    fn space(&self) -> &dyn Space {
+        self
     }
 
+    fn scrub(&self) -> &dyn Scrub {
+        self
+    }
+}
+
+impl Space for Btree {
     fn checkpoint_reason(&self, has_time: bool) -> Option<CheckpointReason> {
         // The cached memory limit is recent enough. It matters only while pages are missing from
         // the page cache, and the warm-up thread refreshes it during that time.
@@ -238,51 +253,40 @@ impl Backend for Btree {
         Ok(has_cut)
     }
 
-    fn stats(&self) -> Stats {
-        self.store.stats()
+    fn inline_bytes(&self) -> usize {
+        self.store.inline_bytes
     }
 
     fn value_stats(&self) -> ValueStats {
         self.store.space().value_stats()
     }
+}
 
-    fn check(&self) -> Result<CheckReport> {
-        check(&self.store)
-    }
-
-    fn scrub_step(&self, budget_bytes: u64) -> ScrubStep {
+impl Scrub for Btree {
+    fn scrub_step(&self, position: &mut Vec<u8>, budget_bytes: u64) -> ScrubStep {
         // The scrub stops at a tree's last key. If the last leaf is damaged, this returns `None`,
         // so the pass continues to the end of the tree and reports the damage.
         let last_key = |tree| {
             let newest = self.snapshot().ok()?;
             first_key(&*newest, tree, ALL_KEYS, Direction::Backward).ok()?
         };
-        scrub::step(&self.store, budget_bytes, &last_key)
-    }
-
-    fn scrub_position(&self) -> Vec<u8> {
-        self.store.scrub().encode()
-    }
-
-    fn resume_scrub(&self, position: &[u8]) {
-        *self.store.scrub() = ScrubPosition::decode(position).unwrap_or_default();
+        let mut next = ScrubPosition::decode(position).unwrap_or_default();
+        let step = scrub::step(&self.store, &mut next, budget_bytes, &last_key);
+        *position = next.encode();
+        step
     }
 
     fn damage(&self) -> Damage {
         self.store.page_file().damage_log().damage()
     }
 
-    fn keep_twice(&self, tree: TreeId) {
-        self.store.page_file().repairer().kept_twice = Some(tree);
-    }
-
-    fn list_keys(&self, tree: TreeId, visit: &mut ListVisitor<'_>) -> Result<()> {
+    fn list_keys(&self, tree: TreeId, visit: &mut ListVisitor<'_>) -> Result<bool> {
         let pin = self.store.published().pin();
         if let Some(root) = pin.roots[tree.index()?].page {
             let view = self.store.page_file().pinned(&pin);
             // The visitor knows whether it has stopped the listing.
             let _ = read::list(view, root, &KeySpan::default(), 0, visit);
         }
-        Ok(())
+        Ok(true)
     }
 }

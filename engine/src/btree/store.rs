@@ -8,7 +8,6 @@ use std::time::Instant;
 
 use super::file::{PageFile, PublishedStates};
 use super::page::{Meta, PAGE_BYTES, StateNumber};
-use super::scrub_position::ScrubPosition;
 use super::space::{FreeMap, Horizon, Space, Vacuum};
 use crate::backend::{Applied, BackendError, Result, Stats};
 use crate::disk::Disk;
@@ -32,8 +31,6 @@ pub(crate) struct TreeStore {
     writer: Mutex<Vacuum>,
     last_checkpoint: Mutex<LastCheckpoint>,
     space: Mutex<Space>,
-    /// The scrub's position in the current pass.
-    scrub: Mutex<ScrubPosition>,
     /// The newest store state for which a checkpoint has begun.
     checkpoint_begun: AtomicU64,
     /// The store state of the last durable checkpoint.
@@ -72,7 +69,6 @@ impl TreeStore {
             writer: Mutex::default(),
             last_checkpoint: Mutex::new(last_checkpoint),
             space: Mutex::new(space),
-            scrub: Mutex::default(),
             checkpoint_begun: AtomicU64::new(state.number.0),
             durable: AtomicU64::new(state.number.0),
             durable_applied: Mutex::new(state.applied),
@@ -104,10 +100,6 @@ impl TreeStore {
 
     pub(crate) fn last_checkpoint(&self) -> MutexGuard<'_, LastCheckpoint> {
         lock(&self.last_checkpoint)
-    }
-
-    pub(crate) fn scrub(&self) -> MutexGuard<'_, ScrubPosition> {
-        lock(&self.scrub)
     }
 
     pub(crate) fn space(&self) -> MutexGuard<'_, Space> {

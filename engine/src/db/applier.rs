@@ -17,7 +17,7 @@ use super::batch_store::{BatchStore, Logged, Room};
 use super::error::{DbError, Result};
 use super::gate::Gate;
 use super::pending::Waiter;
-use crate::backend::Backend;
+use crate::layered::LayeredStore;
 use crate::pipeline::Machine;
 use crate::threads::{Mutex, lock};
 use crate::wal::{Completion, Group};
@@ -216,8 +216,8 @@ impl<S: BatchStore> Machine for Batches<S> {
         step
     }
 
-    fn backend(&self) -> &dyn Backend {
-        &**self.gate.backend()
+    fn backend(&self) -> &LayeredStore {
+        self.gate.backend()
     }
 
     fn is_no_space(error: &DbError) -> bool {

@@ -14,10 +14,11 @@ use super::identity;
 use super::options::Options;
 use super::recovery::{needs_new_format, with_compression};
 use super::table::{NAMED, Span, UNNAMED};
-use crate::backend::{Applied, Backend, MAX_TREES, PackedEntries, Snapshot, TreeId};
+use crate::backend::{Applied, MAX_TREES, PackedEntries, Snapshot, TreeId};
 use crate::compression::compressed::{self, Compression};
 use crate::disk::psync::PsyncDisk;
 use crate::engines::{self, memory};
+use crate::layered::LayeredStore;
 use crate::mvcc::check_not_lost;
 use crate::tuning::{LOAD_BATCH_BYTES, LOAD_CHECKPOINT_BYTES};
 use crate::wal::{Identity, Wal, WalConfig};
@@ -33,7 +34,7 @@ pub(super) fn of_state(
     let trees = (0..MAX_TREES as u8).map(TreeId);
     write(to, options, identity, |copy| {
         for tree in trees.filter(|tree| !is_kv || matches!(*tree, UNNAMED | NAMED)) {
-            let mut loader = Loader::new(&**copy, tree);
+            let mut loader = Loader::new(copy, tree);
             for entry in Span::of_values(tree).entries(state) {
                 let (key, value) = entry?;
                 check_not_lost(tree, &key, &value)?;
@@ -50,7 +51,7 @@ pub(super) fn write(
     to: &Path,
     options: &Options,
     identity: Identity,
-    load: impl FnOnce(&Arc<dyn Backend>) -> Result<()>,
+    load: impl FnOnce(&LayeredStore) -> Result<()>,
 ) -> Result<()> {
     // Resolves the path once, because another thread may change the working directory during the
     // backup.
@@ -81,7 +82,7 @@ fn fill(
     dir: &Path,
     options: &Options,
     identity: Identity,
-    load: impl FnOnce(&Arc<dyn Backend>) -> Result<()>,
+    load: impl FnOnce(&LayeredStore) -> Result<()>,
 ) -> Result<()> {
     let disk = Arc::new(PsyncDisk::new());
     let name = engines::registry::named(&options.engine)?;
@@ -96,7 +97,7 @@ fn fill(
     let wal_dir = dir.join("wal");
     let config = WalConfig::default();
     let (mut wal, _) = Wal::open_growing(0, disk, &wal_dir, config, identity, &mut |_, _, _| {})?;
-    if needs_new_format(&*copy, options, tag)? {
+    if needs_new_format(&*copy.snapshot()?, options, tag)? {
         wal.raise_format_for_compression()?;
     }
     Ok(())
@@ -104,7 +105,7 @@ fn fill(
 
 /// Appends sorted entries to one tree of a new store, in batches.
 pub(super) struct Loader<'l> {
-    copy: &'l dyn Backend,
+    copy: &'l LayeredStore,
     tree: TreeId,
     part: PackedEntries,
     /// Bytes that were appended since the last checkpoint.
@@ -112,7 +113,7 @@ pub(super) struct Loader<'l> {
 }
 
 impl<'l> Loader<'l> {
-    pub(super) fn new(copy: &'l dyn Backend, tree: TreeId) -> Self {
+    pub(super) fn new(copy: &'l LayeredStore, tree: TreeId) -> Self {
         Self {
             copy,
             tree,

@@ -1,11 +1,11 @@
 //! The interface between the embedded databases and their store: with revisions or without.
 
-use std::sync::Arc;
 use std::time::Instant;
 
 use super::error::{DbError, Result};
-use crate::backend::{Applied, Backend};
+use crate::backend::Applied;
 use crate::btree;
+use crate::layered::LayeredStore;
 use crate::wal::Lsn;
 
 /// A batch that is durable in the log.
@@ -53,7 +53,7 @@ pub(super) trait BatchStore: Send + 'static {
     const LOGGED: btree::LogCoverage;
 
     /// Returns the storage engine.
-    fn backend(&self) -> &Arc<dyn Backend>;
+    fn backend(&self) -> &LayeredStore;
 
     /// Applies the batches, publishes them together, and appends an output for each. Fails if a
     /// batch is invalid or the storage engine fails. After a failure, nothing has changed.

@@ -19,9 +19,10 @@ use super::options::Options;
 use super::pending::{Pending, Waiter};
 use super::turn::Turns;
 use super::unsynced::Unsynced;
-use crate::backend::{Backend, CheckpointReason, VacuumExtent};
+use crate::backend::{CheckpointReason, VacuumExtent};
 use crate::disk::DiskError;
 use crate::engines::memory;
+use crate::layered::LayeredStore;
 use crate::mutations::{Mutation, is_on};
 use crate::threads::{self, Condvar, Mutex, lock};
 use crate::tuning::{
@@ -63,7 +64,7 @@ pub(super) struct Gate<T> {
     /// Notified when writers under backpressure may be able to continue, when a batch is applied, and
     /// when the store stops.
     room: Condvar,
-    backend: Arc<dyn Backend>,
+    backend: LayeredStore,
     log: Arc<WalStats>,
     bounds: Bounds,
     is_read_only: bool,
@@ -134,11 +135,7 @@ pub(super) struct Queues<T> {
 
 impl<T> Gate<T> {
     /// Creates the gate. Without `queues`, the store is read-only.
-    pub(super) fn new(
-        queues: Option<Queues<T>>,
-        backend: Arc<dyn Backend>,
-        options: &Options,
-    ) -> Self {
+    pub(super) fn new(queues: Option<Queues<T>>, backend: LayeredStore, options: &Options) -> Self {
         let checkpoint_log_bytes = options.checkpoint_log_bytes.max(1);
         let is_persistent = backend.name() != memory::NAME;
         let bounds = Bounds {
@@ -540,7 +537,7 @@ impl<T> Gate<T> {
                 let full = ErrorKind::StorageFull.into();
                 return Err(DiskError::io("vacuum", path, 0, full).into());
             }
-            if self.backend.wants_checkpoint(false) {
+            if self.backend.checkpoint_reason(false).is_some() {
                 self.checkpoint()?;
                 if let Some(queues) = &lock(&self.flow).queues {
                     let _ = queues.upkeep.try_send(());
@@ -595,7 +592,7 @@ impl<T> Gate<T> {
         queues
     }
 
-    pub(super) fn backend(&self) -> &Arc<dyn Backend> {
+    pub(super) fn backend(&self) -> &LayeredStore {
         &self.backend
     }
 
@@ -608,7 +605,7 @@ impl<T> Gate<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backend::Applied;
+    use crate::backend::{Applied, Backend};
     use crate::btree::Btree;
     use crate::disk::SimDisk;
 
@@ -618,7 +615,7 @@ mod tests {
         let applied = Applied { term: 0, index: 7 };
         store.begin().unwrap().publish(applied).unwrap();
         store.checkpoint().unwrap();
-        let gate = Gate::<()>::new(None, Arc::new(store), &Options::default());
+        let gate = Gate::<()>::new(None, Arc::new(store).into(), &Options::default());
         gate.check_releasable(7).unwrap();
         gate.check_releasable(8).unwrap_err();
         assert!(matches!(gate.check_writable(), Err(DbError::Stopped(_))));

@@ -23,12 +23,10 @@ use super::pending::Pending;
 use super::table::{self, OwnedEntry, Prefix};
 use super::table::{NAMED, UNNAMED};
 use super::transaction::Transaction;
-use crate::backend::{
-    Backend, CheckReport, Direction, Lookahead, Snapshot, Stats, Sums, Upkeep, ValueStats, Visitor,
-    keys_around, lost_spans,
-};
+use crate::backend::{CheckReport, Direction, Snapshot, Stats, Sums, ValueStats, Visitor};
 use crate::btree;
 use crate::disk::Disk;
+use crate::layered::{LayeredStore, Lookahead, Upkeep, keys_around, lost_spans};
 use crate::wal::WalStats;
 
 /// An embedded, ordered map of byte strings in one directory, like LMDB or redb.
@@ -300,7 +298,7 @@ impl Kv {
         backup::of_state(&*state, to.as_ref(), &self.options, identity::KV)
     }
 
-    pub(super) fn backend(&self) -> &Arc<dyn Backend> {
+    pub(super) fn backend(&self) -> &LayeredStore {
         self.store.gate().backend()
     }
 
@@ -486,12 +484,12 @@ impl KvSnapshot {
 
 /// The trees of a storage engine that batches are applied to.
 struct Map {
-    backend: Arc<dyn Backend>,
+    backend: LayeredStore,
     upkeep: Upkeep,
 }
 
 impl Map {
-    fn new(backend: Arc<dyn Backend>) -> Result<Self> {
+    fn new(backend: LayeredStore) -> Result<Self> {
         let upkeep = Upkeep::default();
         Ok(Self { backend, upkeep })
     }
@@ -502,7 +500,7 @@ impl BatchStore for Map {
     const LOGGED: btree::LogCoverage = btree::LogCoverage::Partial;
     const HAS_CONDITIONS: bool = false;
 
-    fn backend(&self) -> &Arc<dyn Backend> {
+    fn backend(&self) -> &LayeredStore {
         &self.backend
     }
 
@@ -517,7 +515,7 @@ impl BatchStore for Map {
         let mut ahead = Lookahead::new(raw_commands(batches));
         for batch in batches {
             decode(batch, |tree, command| {
-                ahead.step(&mut *changes, tree, false);
+                ahead.step(&mut changes, tree, false);
                 match command {
                     Command::Put(put) => changes.put(tree, put.key, put.value)?,
                     Command::DeleteRange(delete) => match delete.range() {
@@ -536,8 +534,8 @@ impl BatchStore for Map {
     }
 
     fn replay_around_damage(&mut self, batch: Logged<'_>) -> Result<()> {
-        let unnamed = lost_spans(&*self.backend, UNNAMED)?;
-        let named = lost_spans(&*self.backend, NAMED)?;
+        let unnamed = lost_spans(&self.backend, UNNAMED)?;
+        let named = lost_spans(&self.backend, NAMED)?;
         let mut changes = self.backend.begin()?;
         changes.use_reserve();
         changes.outdate_lost();
@@ -550,7 +548,7 @@ impl BatchStore for Map {
                 Command::DeleteRange(delete) => {
                     let keys = match delete.range() {
                         KeyRange::One(key) => vec![key.to_vec()],
-                        range => keys_around(&*self.backend, &*changes, tree, range.bounds())?,
+                        range => keys_around(&self.backend, &*changes, tree, range.bounds())?,
                     };
                     for key in keys.iter().filter(|key| !is_lost(key)) {
                         changes.delete(tree, key)?;
@@ -565,7 +563,7 @@ impl BatchStore for Map {
 
     /// Runs one step of a vacuum.
     fn maintain(&mut self, now: Instant, is_idle: bool) -> Result<bool> {
-        if !self.upkeep.is_vacuum_on(&*self.backend, now, is_idle) {
+        if !self.upkeep.is_vacuum_on(&self.backend, now, is_idle) {
             return Ok(false);
         }
         let mut batch = self.backend.begin()?;

@@ -16,9 +16,10 @@ use super::error::{DbError, Result};
 use super::gate::Gate;
 use super::kv::Kv;
 use super::table::UNNAMED;
-use crate::backend::{Backend, PackedEntries};
+use crate::backend::PackedEntries;
 use crate::disk::DiskError;
 use crate::engines::memory;
+use crate::layered::LayeredStore;
 use crate::mutations::{Mutation, is_on};
 use crate::tuning::{LOAD_BATCH_BYTES, LOAD_CHECKPOINT_BYTES};
 
@@ -73,7 +74,7 @@ fn publish(part: &mut PackedEntries, kv: &Kv) -> Result<()> {
         return Err(DiskError::io("load into", kv.path(), 0, full).into());
     }
     gate.assert_all_logged();
-    let backend = &**gate.backend();
+    let backend = gate.backend();
     if backend.name() == memory::NAME {
         log(part, gate)?
     } else {
@@ -83,7 +84,7 @@ fn publish(part: &mut PackedEntries, kv: &Kv) -> Result<()> {
     Ok(())
 }
 
-fn append(part: &PackedEntries, backend: &dyn Backend) -> Result<()> {
+fn append(part: &PackedEntries, backend: &LayeredStore) -> Result<()> {
     let mut batch = backend.begin()?;
     // The open batch is the only writer, so the applied position cannot change before the batch is
     // published.

@@ -28,7 +28,8 @@ use super::options::Options;
 use super::pending::{Pending, Waiter};
 use super::recovery;
 use super::upkeep;
-use crate::backend::{ALL_KEYS, Backend, BackendError, MAX_TREES, ScrubStats, Scrubber, TreeId};
+use crate::backend::{ALL_KEYS, BackendError, MAX_TREES, TreeId};
+use crate::layered::{LayeredStore, ScrubStats, Scrubber};
 use crate::mvcc;
 use crate::pipeline::{Applier, Scrub};
 use crate::task::{self, Task};
@@ -60,17 +61,17 @@ pub(super) fn open<S: BatchStore>(
     dir: &Path,
     options: &Options,
     identity: Identity,
-    make: impl FnOnce(Arc<dyn Backend>) -> Result<S>,
+    make: impl FnOnce(LayeredStore) -> Result<S>,
 ) -> Result<OpenStore<S::Output>> {
     let directory = Directory::open(access, dir, options)?;
     let scrubber = scrubber(&directory, options, identity);
     let (store, wal) = recovery::open(&directory, options, identity, |backend| {
         if let Some(scrubber) = &scrubber {
-            scrubber.warn_of_known_damage(&*backend);
+            scrubber.warn_of_known_damage(&backend);
         }
         make(backend)
     })?;
-    let backend = Arc::clone(store.backend());
+    let backend = store.backend().clone();
     let Some(wal) = wal else {
         return Ok(OpenStore::new(Gate::new(None, backend, options), directory));
     };
@@ -81,7 +82,7 @@ pub(super) fn open<S: BatchStore>(
         let _ = jobs.send(completion);
     });
     let (upkeep, upkeep_queue) = bounded(1);
-    let gate = Gate::new(Some(Queues { log, upkeep }), Arc::clone(&backend), options);
+    let gate = Gate::new(Some(Queues { log, upkeep }), backend.clone(), options);
     gate.end_replay()?;
     gate.fit(directory.free_bytes());
     let mut open = OpenStore::new(gate, directory.clone());
@@ -105,7 +106,7 @@ pub(super) fn open<S: BatchStore>(
     if let Some(scrubber) = scrubber {
         let (stop, stopped) = bounded(0);
         let stats = scrubber.stats();
-        let backend = move || Arc::clone(&backend);
+        let backend = move || backend.clone();
         let mut scrub = Scrub::new(scrubber, log_reader, backend, stopped);
         let thread = open.spawn("scrub", move || {
             let Ok(()) = task::run(&mut scrub);

@@ -27,9 +27,10 @@ use super::identity;
 use super::options::Options;
 use super::second_pass::SecondPass;
 use super::tag;
-use crate::backend::Backend;
+use crate::backend::{Backend, Snapshot};
 use crate::compression::compressed::{self, Compression, Tag};
 use crate::disk::Disk;
+use crate::layered::LayeredStore;
 use crate::wal::{Case, Identity, Lsn, Wal, WalError, inspect};
 
 /// A callback that receives the position, kind and payload of a log record.
@@ -42,7 +43,7 @@ pub(super) fn open<S: BatchStore>(
     directory: &Directory,
     options: &Options,
     identity: Identity,
-    make: impl FnOnce(Arc<dyn Backend>) -> Result<S>,
+    make: impl FnOnce(LayeredStore) -> Result<S>,
 ) -> Result<(S, Option<Wal>)> {
     let disk = &directory.disk;
     let wal_dir = &directory.wal;
@@ -67,7 +68,7 @@ pub(super) fn open<S: BatchStore>(
     }
     let is_new_format = match identity {
         identity::KV => tag.is_some(),
-        _ => needs_new_format(&*backend, options, tag)?,
+        _ => needs_new_format(&*backend.snapshot()?, options, tag)?,
     };
     let uncompressed = Arc::clone(&backend);
     let backend = with_compression(backend, options, identity, tag)?;
@@ -178,11 +179,11 @@ fn begin_compression(
 /// Returns whether the store has or will get values that releases up to 0.3.0 cannot read. Every
 /// open of its log must then raise the log's format, so that those releases reject the store.
 pub(super) fn needs_new_format(
-    backend: &dyn Backend,
+    state: &dyn Snapshot,
     options: &Options,
     tag: Option<Tag>,
 ) -> Result<bool> {
-    let has_deltas = compressed::has_had_bases(&*backend.snapshot()?)?;
+    let has_deltas = compressed::has_had_bases(state)?;
     Ok(tag.is_some() || has_deltas || options.compression()?.has_deltas())
 }
 
@@ -193,11 +194,11 @@ pub(super) fn with_compression(
     options: &Options,
     identity: Identity,
     tag: Option<Tag>,
-) -> Result<Arc<dyn Backend>> {
+) -> Result<LayeredStore> {
     if identity == identity::KV && tag.is_none() {
-        return Ok(backend);
+        return Ok(backend.into());
     }
-    Ok(compressed::wrap_as(backend, options.compression()?, tag)?)
+    Ok(LayeredStore::tagged(backend, options.compression()?, tag)?)
 }
 
 /// Fails if the log belongs to another kind of store.

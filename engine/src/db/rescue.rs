@@ -2,13 +2,13 @@
 
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::Arc;
 
 use super::error::{DbError, Result};
 use super::options::Options;
 use super::table::{NAMED, Span, UNNAMED};
 use super::{Db, Kv, backup, identity};
-use crate::backend::{Applied, Backend, Listed, TreeId, break_on_error};
+use crate::backend::{Applied, Listed, TreeId, break_on_error};
+use crate::layered::LayeredStore;
 use crate::mvcc::{Loss, Store};
 
 impl Db {
@@ -21,10 +21,10 @@ impl Db {
     /// Also returns the errors of [`Db::open_read_only`] and [`Db::backup`], except for damage.
     pub fn rescue(dir: impl AsRef<Path>, to: impl AsRef<Path>, options: Options) -> Result<()> {
         let db = Self::open_read_only(dir, options.clone())?;
-        let damaged = Store::open(Arc::clone(db.backend()))?;
+        let damaged = Store::open(db.backend().clone())?;
         let mut lost = Vec::new();
         backup::write(to.as_ref(), &options, identity::DB, |copy| {
-            let mut copy = Store::open(Arc::clone(copy))?;
+            let mut copy = Store::open(copy.clone())?;
             lost = damaged.rescue(&mut copy, Applied::default())?;
             Ok(())
         })?;
@@ -42,8 +42,8 @@ impl Kv {
         let kv = Self::open_read_only(dir, options.clone())?;
         let mut lost = Vec::new();
         backup::write(to.as_ref(), &options, identity::KV, |copy| {
-            lost = copy_readable(&**kv.backend(), UNNAMED, &**copy)?;
-            let in_tables = copy_readable(&**kv.backend(), NAMED, &**copy)?;
+            lost = copy_readable(kv.backend(), UNNAMED, copy)?;
+            let in_tables = copy_readable(kv.backend(), NAMED, copy)?;
             lost.extend(in_tables.into_iter().map(Box::new).map(Loss::InTables));
             Ok(())
         })?;
@@ -58,7 +58,7 @@ fn outcome(lost: Vec<Loss>) -> Result<()> {
     Err(DbError::Incomplete { lost })
 }
 
-fn copy_readable(damaged: &dyn Backend, tree: TreeId, copy: &dyn Backend) -> Result<Vec<Loss>> {
+fn copy_readable(damaged: &LayeredStore, tree: TreeId, copy: &LayeredStore) -> Result<Vec<Loss>> {
     let state = damaged.snapshot()?;
     let own = Span::of_values(tree);
     let mut loader = backup::Loader::new(copy, tree);

@@ -23,11 +23,10 @@ use super::options::Options;
 use super::pending::Pending;
 use super::table::NAMED;
 use super::watch::Watch;
-use crate::backend::{
-    Backend, Damage, Direction, Lookahead, ScrubStats, Stats, Upkeep, ValueStats,
-};
+use crate::backend::{Damage, Direction, Stats, ValueStats};
 use crate::btree;
 use crate::disk::Disk;
+use crate::layered::{LayeredStore, Lookahead, ScrubStats, Upkeep};
 use crate::mvcc::{
     BatchOptions, CommandResponse, Failures, MvccReport, Reader, Reply, Store, View, has_long_key,
     validate, validate_range, validate_read_txn,
@@ -400,7 +399,7 @@ impl Db {
         self.store.gate()
     }
 
-    pub(super) fn backend(&self) -> &Arc<dyn Backend> {
+    pub(super) fn backend(&self) -> &LayeredStore {
         self.store.gate().backend()
     }
 
@@ -526,7 +525,7 @@ impl BatchStore for Revisioned {
     const LOGGED: btree::LogCoverage = btree::LogCoverage::Complete;
     const HAS_CONDITIONS: bool = true;
 
-    fn backend(&self) -> &Arc<dyn Backend> {
+    fn backend(&self) -> &LayeredStore {
         self.store.backend()
     }
 

@@ -25,7 +25,7 @@ pub(super) fn keep_copy(backend: &dyn Backend, tag: Tag) -> Result<()> {
     }
     let applied = backend.snapshot()?.applied();
     let mut batch = backend.begin()?;
-    let stored = (batch.discard_lost(TREE, &tag))
+    let stored = (batch.upkeep().discard_lost(TREE, &tag))
         .and_then(|()| batch.put(TREE, &tag, &[]))
         .and_then(|()| batch.publish(applied));
     match stored {

@@ -21,7 +21,7 @@
 //! 3. No commit contains a part of a call's changes.
 
 use std::borrow::Cow;
-use std::cell::{Cell, RefCell, RefMut};
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use varve_types::{Command, DeleteRangeRequest, KeyRange, PutRequest};
@@ -34,14 +34,15 @@ use super::keys::Keys;
 use super::kv::Kv;
 use super::table::{OwnedEntry, Prefix};
 use super::turn::Turn;
-use crate::backend::{self, BackendError, Batch, Bounds, Direction, Read, Sums, TreeId, Visitor};
+use crate::backend::{self, BackendError, Bounds, Direction, Read, Sums, TreeId, Visitor};
+use crate::layered::LayeredBatch;
 use crate::mutations::{Mutation, is_on};
 
 /// The one write transaction of a [`Kv`]: see [`Kv::begin_write`]. Dropping it undoes its changes.
 #[must_use = "the changes are lost without `commit`"]
 pub struct Transaction<'k> {
     kv: &'k Kv,
-    batch: RefCell<Box<dyn Batch + 'k>>,
+    batch: RefCell<LayeredBatch<'k>>,
     /// The transaction's changes as a WAL record, or an error once they exceed a record's size limit. Such a
     /// transaction bypasses the WAL, and is made durable by a checkpoint.
     record: RefCell<Result<WriteBatch>>,
@@ -190,7 +191,7 @@ impl<'k> Transaction<'k> {
 }
 
 /// Publishes the `batch` of a transaction that is too large for the log, and makes it durable.
-fn commit_by_checkpoint(kv: &Kv, batch: Box<dyn Batch + '_>) -> Result<()> {
+fn commit_by_checkpoint(kv: &Kv, batch: LayeredBatch<'_>) -> Result<()> {
     let gate = kv.store.gate();
     let before = gate.backend().snapshot()?;
     let applied = before.applied();
@@ -210,20 +211,23 @@ fn commit_by_checkpoint(kv: &Kv, batch: Box<dyn Batch + '_>) -> Result<()> {
     Ok(published?)
 }
 
+/// A change of a batch, which returns the number of entries that it has removed.
+type Change<'c> = dyn Fn(&mut LayeredBatch<'_>) -> backend::Result<u64> + 'c;
+
 /// The batch that all tables of a transaction share. Each call borrows it only while it runs, and
 /// runs no application code meanwhile.
 trait SharedBatch: Read {
-    fn write(&self) -> RefMut<'_, dyn Batch + '_>;
+    fn change(&self, change: &Change<'_>) -> backend::Result<u64>;
 }
 
-impl SharedBatch for RefCell<Box<dyn Batch + '_>> {
-    fn write(&self) -> RefMut<'_, dyn Batch + '_> {
-        RefMut::map(self.borrow_mut(), |batch| &mut **batch as &mut dyn Batch)
+impl SharedBatch for RefCell<LayeredBatch<'_>> {
+    fn change(&self, change: &Change<'_>) -> backend::Result<u64> {
+        change(&mut self.borrow_mut())
     }
 }
 
 #[doc(hidden)]
-impl Read for RefCell<Box<dyn Batch + '_>> {
+impl Read for RefCell<LayeredBatch<'_>> {
     fn get(&self, tree: TreeId, key: &[u8]) -> backend::Result<Option<Cow<'_, [u8]>>> {
         Ok(self
             .borrow()
@@ -326,7 +330,7 @@ impl Table<'_> {
         self.prefix.check(key)?;
         let tree = self.prefix.tree();
         let key = &*self.prefix.key(key);
-        self.change(|batch| batch.put(tree, key, value))?;
+        self.change(&|batch| batch.put(tree, key, value).map(|()| 0))?;
         if let Err(too_large) = check_value(key, value) {
             *self.record.borrow_mut() = Err(too_large);
         }
@@ -344,7 +348,7 @@ impl Table<'_> {
         let key = key.as_ref();
         let tree = self.prefix.tree();
         let key = &*self.prefix.key(key);
-        let existed = self.change(|batch| batch.delete(tree, key))?;
+        let existed = self.change(&|batch| batch.delete(tree, key).map(u64::from))? > 0;
         if existed {
             self.note_deletion(tree, KeyRange::One(key));
         }
@@ -357,7 +361,7 @@ impl Table<'_> {
     /// Returns the errors of [`Table::delete`].
     pub fn delete_range(&mut self, range: impl Into<Keys>) -> Result<u64> {
         let span = self.prefix.span(&range.into());
-        let count = self.change(|batch| batch.delete_range(span.tree, span.bounds()))?;
+        let count = self.change(&|batch| batch.delete_range(span.tree, span.bounds()))?;
         if count > 0 {
             self.note_deletion(span.tree, span.range());
         }
@@ -410,8 +414,8 @@ impl Table<'_> {
         Ok(())
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut dyn Batch) -> backend::Result<T>) -> Result<T> {
-        let changed = change(&mut *self.batch.write());
+    fn change(&self, change: &Change<'_>) -> Result<u64> {
+        let changed = self.batch.change(change);
         Ok(changed.inspect_err(|_| self.has_failed.set(true))?)
     }
 

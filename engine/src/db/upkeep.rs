@@ -9,7 +9,8 @@ use crossbeam::channel::Receiver;
 use super::directory::Directory;
 use super::error::{DbError, Result};
 use super::gate::Gate;
-use crate::backend::{Backend, CheckpointReason, ScrubStats};
+use crate::backend::CheckpointReason;
+use crate::layered::{LayeredStore, ScrubStats};
 use crate::pipeline::{CheckpointPolicy, Checkpointer, Position, StoreOwner, UpkeepTask};
 use crate::threads;
 
@@ -37,7 +38,7 @@ impl<T> StoreOwner for DbOwner<T> {
     type Error = DbError;
     const INTERVAL: Duration = Duration::from_secs(1);
 
-    fn prepare(&self, _: Vec<()>) -> Result<Option<(Arc<dyn Backend>, Position)>> {
+    fn prepare(&self, _: Vec<()>) -> Result<Option<(LayeredStore, Position)>> {
         let gate = &self.gate;
         if let Some(scrub) = &self.scrub
             && gate.backend().damage().places > 0
@@ -52,7 +53,7 @@ impl<T> StoreOwner for DbOwner<T> {
             applied: gate.backend().snapshot()?.applied().index,
             log_end: gate.log().end_lsn.load(Ordering::Relaxed),
         };
-        Ok(Some((Arc::clone(gate.backend()), position)))
+        Ok(Some((gate.backend().clone(), position)))
     }
 
     fn reason(&self) -> Option<CheckpointReason> {

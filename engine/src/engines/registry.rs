@@ -1,7 +1,7 @@
 //! The engines of this program, by name.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use super::library::{self, Library};
@@ -9,8 +9,9 @@ use super::memory::{self, Memory};
 use super::{Database, Wrapped};
 use crate::backend::{Backend, BackendError, Result, Settings};
 use crate::btree::{self, Btree};
-use crate::compression::compressed::{self, Compression};
+use crate::compression::compressed::Compression;
 use crate::disk::Disk;
+use crate::layered::LayeredStore;
 use crate::sync::lock;
 
 pub use crate::backend::names::names;
@@ -219,8 +220,13 @@ pub fn open(
     dir: &Path,
     options: &Options,
 ) -> Result<Arc<dyn Backend>> {
+    open_store(name, disk, &path_in(dir, name), options).map(LayeredStore::into_engine)
+}
+
+/// Returns the path at which [`open`] keeps the store of the engine `name`.
+pub fn path_in(dir: &Path, name: &str) -> PathBuf {
     let (engine, _) = Settings::split(name);
-    open_store(name, disk, &dir.join(format!("tree.{engine}")), options)
+    dir.join(format!("tree.{engine}"))
 }
 
 /// Opens the engine `name` with its store at `path`, or creates the store. Depending on
@@ -235,12 +241,12 @@ pub fn open_store(
     disk: &dyn Disk,
     path: &Path,
     options: &Options,
-) -> Result<Arc<dyn Backend>> {
+) -> Result<LayeredStore> {
     let compression = options.compression.for_engine(name)?;
-    compressed::wrap(open_uncompressed(name, disk, path, options)?, compression)
+    LayeredStore::new(open_uncompressed(name, disk, path, options)?, compression)
 }
 
-/// Opens a store like [`open_store`], but leaves [`compressed::wrap`] to the caller.
+/// Opens a store like [`open_store`], but leaves [`LayeredStore::new`] to the caller.
 ///
 /// # Errors
 ///

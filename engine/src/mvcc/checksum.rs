@@ -6,16 +6,17 @@ use super::entries::decode;
 use super::error::MvccError;
 use super::hash::record_hash;
 use super::state::MvccState;
-use super::{LATEST, LEASES, View, lease, long_keys};
-use crate::backend::scrub::EntryChecksum;
+use super::stored::StoredSnapshot;
+use super::{LATEST, LEASES, View, lease};
 use crate::backend::{BackendError, Result, Snapshot, TreeId};
+use crate::layered::scrub::EntryChecksum;
 
 /// Returns the checksum of the live keys and the leases in a snapshot of a revisioned store.
 ///
 /// # Errors
 /// Returns the storage engine's errors, and `Corrupt` if the store's state record is damaged.
 pub fn entry_checksum(stored: Arc<dyn Snapshot>) -> Result<EntryChecksum> {
-    let snapshot = long_keys::joined(stored)?;
+    let snapshot = StoredSnapshot::unverified(stored)?;
     let state = MvccState::load(&*snapshot).map_err(|error| match error {
         MvccError::Backend(error) => error,
         error => BackendError::corrupt("revisions", error.to_string()),
@@ -50,16 +51,17 @@ mod tests {
     use varve_types::{Command, PutRequest};
 
     use super::*;
-    use crate::backend::{Applied, Backend, Scrubber};
+    use crate::backend::Applied;
     use crate::disk::SimDisk;
     use crate::engines::memory::Memory;
+    use crate::layered::{LayeredStore, Scrubber};
     use crate::mvcc::{BatchOptions, Store};
     use crate::wal::{Identity, Wal, WalConfig};
 
     #[test]
     fn the_scrub_finds_a_changed_value_in_an_engine_without_checksums() {
-        let backend: Arc<dyn Backend> = Arc::new(Memory::new());
-        let mut store = Store::open(Arc::clone(&backend)).unwrap();
+        let backend = LayeredStore::from(Arc::new(Memory::new()));
+        let mut store = Store::open(backend.clone()).unwrap();
         let mut txn = store.begin(BatchOptions::default()).unwrap();
         for number in 0..1000_u32 {
             let key = number.to_be_bytes();
@@ -83,7 +85,7 @@ mod tests {
         let stats = scrubber.stats();
         let mut damage_after = |passes| {
             while stats.passes.load(Ordering::Relaxed) < passes {
-                scrubber.step(&*backend, &wal.reader());
+                scrubber.step(&backend, &wal.reader());
             }
             stats.damage().places
         };

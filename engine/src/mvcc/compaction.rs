@@ -34,10 +34,12 @@ use super::error::{MvccError, Result};
 use super::keys::{LogKey, Revision};
 use super::record::{ChangeKind, LogEntry};
 use super::state::MvccState;
+use super::stored::StoredBatch;
 use super::times::drop_marks;
 use super::write::BatchWriter;
 use super::{DEAD, UNDO_LOG};
-use crate::backend::{Batch, Bounds, Direction, Read};
+use crate::backend::{Bounds, Direction, Read};
+use crate::layered::Put;
 
 /// Makes `revision` the compacted revision.
 pub(super) fn compact(read: &dyn Read, state: &mut MvccState, revision: i64) -> Result<()> {
@@ -132,7 +134,7 @@ struct Tombstone {
     revision: Revision,
 }
 
-fn remove_tombstones(batch: &mut dyn Batch, tombstones: &[Tombstone]) -> Result<()> {
+fn remove_tombstones(batch: &mut StoredBatch<'_>, tombstones: &[Tombstone]) -> Result<()> {
     for tombstone in tombstones {
         let key = &tombstone.key;
         let is_newest = match batch.get(DEAD, key)? {
@@ -149,7 +151,7 @@ fn remove_tombstones(batch: &mut dyn Batch, tombstones: &[Tombstone]) -> Result<
 /// Removes UNDO_LOG entries below `kept` (the first phase of a compaction) and counts them. Returns
 /// whether all are gone.
 fn drop_below(
-    batch: &mut dyn Batch,
+    batch: &mut StoredBatch<'_>,
     kept: Revision,
     budget: &mut StepBudget,
     removed: &mut u64,
@@ -159,7 +161,7 @@ fn drop_below(
     let mut tombstones = Vec::new();
     let mut last: Option<LogKey> = None;
     let mut done = true;
-    let read: &dyn Read = &*batch;
+    let read: &dyn Read = &**batch;
     peek_scan(
         read,
         UNDO_LOG,
@@ -199,7 +201,7 @@ fn drop_below(
 /// Removes the replaced records from UNDO_LOG entries between `from` and `end` (the second phase of
 /// a compaction). Returns the revision to continue from.
 fn drop_replaced(
-    batch: &mut dyn Batch,
+    batch: &mut StoredBatch<'_>,
     from: Revision,
     end: Revision,
     budget: &mut StepBudget,
@@ -213,7 +215,7 @@ fn drop_replaced(
     let mut tombstones = Vec::new();
     let mut stripped: Vec<(LogKey, Vec<u8>)> = Vec::new();
     let mut next = end;
-    let read: &dyn Read = &*batch;
+    let read: &dyn Read = &**batch;
     peek_scan(
         read,
         UNDO_LOG,
@@ -261,7 +263,7 @@ fn drop_replaced(
         batch.delete(UNDO_LOG, key)?;
     }
     for (key, change) in &stripped {
-        batch.put_near(UNDO_LOG, key, change)?;
+        batch.put_with(UNDO_LOG, key, change, Put::NEAR)?;
     }
     Ok(next)
 }

@@ -8,8 +8,10 @@ use varve_types::{KeyRange, KeyValueRef};
 use super::error::{MvccError, Result};
 use super::keys::Revision;
 use super::record::{LogEntry, VersionRecord};
+use super::stored::StoredBatch;
 use super::{LATEST, META, UNDO_LOG};
-use crate::backend::{Batch, Bounds, Direction, Peek, Read, Sums, TreeId, break_on_error};
+use crate::backend::{Bounds, Direction, Peek, Placement, Read, Sums, TreeId, break_on_error};
+use crate::layered::Put;
 use crate::tuning::MAX_NEAR_BYTES;
 
 /// Decodes `bytes`, the value of `key` in `tree`.
@@ -48,11 +50,14 @@ pub(super) fn newest_change<T>(
 }
 
 /// Puts a record of META. A start may need it, so it shares no checksum with users' values.
-pub(super) fn put_meta(batch: &mut dyn Batch, name: &[u8], record: &[u8]) -> Result<()> {
-    if name.len() + record.len() <= MAX_NEAR_BYTES {
-        return Ok(batch.put_near(META, name, record)?);
-    }
-    Ok(batch.put_apart(META, name, record)?)
+pub(super) fn put_meta(batch: &mut StoredBatch<'_>, name: &[u8], record: &[u8]) -> Result<()> {
+    let at = if name.len() + record.len() <= MAX_NEAR_BYTES {
+        Placement::Near
+    } else {
+        Placement::Apart
+    };
+    batch.put_with(META, name, record, Put::Placed(at))?;
+    Ok(())
 }
 
 /// Converts a stored key and its record into the form used in responses.

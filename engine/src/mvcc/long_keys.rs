@@ -23,17 +23,15 @@
 use std::borrow::Cow;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::ops::{ControlFlow, Deref, RangeBounds};
-use std::sync::Arc;
 
 use varve_types::MAX_STORED_KEY_BYTES;
 
-use super::{DEAD, LATEST, LEASED, verified};
+use super::{DEAD, LATEST, LEASED};
 use crate::backend::{
-    Applied, Backend, BackendError, Batch, Bounds, Direction, Encoding, Entry, Keep, MAX_TREES,
-    Peek, PeekVisitor, Read, Result, Snapshot, Sums, TreeId, Visitor, break_if, first_key,
-    is_empty, put_with_copy,
+    BackendError, Bounds, Direction, Entry, MAX_TREES, Peek, PeekVisitor, Read, Result, Sums,
+    TreeId, Visitor, break_if, first_key, is_empty,
 };
-use crate::forward::forward;
+use crate::layered::{LayeredBatch, Put};
 
 const TRIE: TreeId = TreeId(7);
 /// The prefix byte of the entries of a trie that stores keys too long for the storage engine. The prefixes 0,
@@ -46,52 +44,12 @@ const CHUNK_BYTES: usize = MAX_STORED_KEY_BYTES - NODE_BYTES - 1;
 const UNKNOWN_NODE: u64 = u64::MAX;
 
 /// A snapshot or batch that adds support for keys longer than the engine's limit.
-struct LongKeys<S> {
-    stored: S,
+pub(super) struct LongKeys<S> {
+    pub(super) stored: S,
     /// The highest node id in the trie that stores over-long keys. `None` if there are no such keys.
     last_node: Option<u64>,
     /// Whether the trie is known to have no live key, although it cannot be read.
     is_vacant: bool,
-}
-
-/// Returns the newest state of `backend`, with its long keys.
-pub(super) fn snapshot(backend: &dyn Backend) -> Result<Arc<dyn Snapshot>> {
-    snapshot_unless(false, backend)
-}
-
-/// Like [`snapshot`]. Scans leave out a damaged trie if it `is_vacant`.
-pub(super) fn snapshot_unless(is_vacant: bool, backend: &dyn Backend) -> Result<Arc<dyn Snapshot>> {
-    let joined = joined_unless(is_vacant, backend.snapshot()?)?;
-    Ok(verified::snapshot(backend, joined))
-}
-
-/// Wraps a stored snapshot, so that reads also find its long keys.
-pub(super) fn joined(stored: Arc<dyn Snapshot>) -> Result<Arc<dyn Snapshot>> {
-    joined_unless(false, stored)
-}
-
-fn joined_unless(is_vacant: bool, stored: Arc<dyn Snapshot>) -> Result<Arc<dyn Snapshot>> {
-    let view = LongKeys::new(stored)?;
-    Ok(match view.last_node {
-        None => view.stored,
-        Some(_) => Arc::new(LongKeys { is_vacant, ..view }),
-    })
-}
-
-/// Starts a batch that accepts long keys.
-pub(super) fn begin(backend: &dyn Backend) -> Result<Box<dyn Batch + '_>> {
-    begin_unless(false, backend)
-}
-
-/// Like [`begin`]. Scans leave out a damaged trie if it `is_vacant`.
-pub(super) fn begin_unless(is_vacant: bool, backend: &dyn Backend) -> Result<Box<dyn Batch + '_>> {
-    let mut stored = backend.begin()?;
-    stored.keep_headers(super::headers::of_records());
-    let batch = LongKeys {
-        is_vacant,
-        ..LongKeys::new(stored)?
-    };
-    Ok(verified::batch(backend, Box::new(batch)))
 }
 
 /// Returns whether the end of the trie is damaged.
@@ -181,7 +139,12 @@ fn node_of(bytes: Option<&[u8]>, least: u64) -> Result<u64> {
 }
 
 impl<S: Deref<Target: Read>> LongKeys<S> {
-    fn new(stored: S) -> Result<Self> {
+    pub(super) fn new(stored: S) -> Result<Self> {
+        Self::unless(false, stored)
+    }
+
+    /// Like [`Self::new`]. Scans leave out a damaged trie if it `is_vacant`.
+    pub(super) fn unless(is_vacant: bool, stored: S) -> Result<Self> {
         let all = (Included(&[TAG][..]), Excluded(&[TAG + 1][..]));
         let last_node = match first_key(&*stored, TRIE, all, Direction::Backward) {
             Err(error) if error.is_damage() => Some(UNKNOWN_NODE),
@@ -190,8 +153,13 @@ impl<S: Deref<Target: Read>> LongKeys<S> {
         Ok(Self {
             stored,
             last_node,
-            is_vacant: false,
+            is_vacant,
         })
+    }
+
+    /// Returns whether there may be long keys.
+    pub(super) fn has_trie(&self) -> bool {
+        self.last_node.is_some()
     }
 
     /// Returns whether a scan of `tree` must look into the trie.
@@ -348,6 +316,7 @@ impl<S: Deref<Target: Read>> LongKeys<S> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<S: Deref<Target: Read>> Read for LongKeys<S> {
     fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
         if !is_long(key) {
@@ -409,16 +378,7 @@ impl<S: Deref<Target: Read>> Read for LongKeys<S> {
     }
 }
 
-impl Snapshot for LongKeys<Arc<dyn Snapshot>> {
-    forward! { stored:
-        fn applied(&self) -> Applied;
-        fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool;
-        fn note_damage(&self, what: &str);
-        fn saved_bytes(&self) -> i64;
-    }
-}
-
-impl LongKeys<Box<dyn Batch + '_>> {
+impl LongKeys<LayeredBatch<'_>> {
     /// Removes the key whose part below trie node `node` is `rest`, and the nodes that become
     /// empty. Returns whether the key existed.
     fn remove(&mut self, node: u64, rest: &[u8]) -> Result<bool> {
@@ -433,13 +393,35 @@ impl LongKeys<Box<dyn Batch + '_>> {
         }
         self.stored.delete(TRIE, &entry_of(node, rest))
     }
-}
 
-impl Batch for LongKeys<Box<dyn Batch + '_>> {
-    fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        if !is_long(key) {
-            return self.stored.put(tree, key, value);
+    /// Returns false if the put is declined.
+    #[inline]
+    pub(super) fn put(
+        &mut self,
+        tree: TreeId,
+        key: &[u8],
+        value: &[u8],
+        put: Put<'_>,
+    ) -> Result<bool> {
+        match put {
+            Put::Encoded(_, keep) if is_long(key) || keep.is_some_and(|it| is_long(it.key)) => {
+                Ok(false)
+            }
+            Put::Keeping(keep) if is_long(key) || is_long(keep.key) => {
+                let kept = keep.value(self.get(tree, key)?);
+                self.put(keep.tree, keep.key, &kept, Put::Plain)?;
+                self.put(tree, key, value, Put::Plain)
+            }
+            Put::Plain | Put::Placed(_) if is_long(key) => {
+                self.put_long(tree, key, value).map(|()| true)
+            }
+            Put::Plain | Put::Placed(_) | Put::Keeping(_) | Put::Encoded(..) => {
+                self.stored.put_with(tree, key, value, put)
+            }
         }
+    }
+
+    fn put_long(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
         let (mut node, mut rest) = self.descend(tree, key)?;
         while rest.len() > CHUNK_BYTES {
             let child = self.last_node.map_or(Some(0), |last| last.checked_add(1));
@@ -454,14 +436,14 @@ impl Batch for LongKeys<Box<dyn Batch + '_>> {
         self.stored.put(TRIE, &entry_of(node, rest), value)
     }
 
-    fn delete(&mut self, tree: TreeId, key: &[u8]) -> Result<bool> {
+    pub(super) fn delete(&mut self, tree: TreeId, key: &[u8]) -> Result<bool> {
         if is_long(key) {
             return self.remove(tree.index()? as u64, key);
         }
         self.stored.delete(tree, key)
     }
 
-    fn delete_range(&mut self, tree: TreeId, bounds: Bounds<'_>) -> Result<u64> {
+    pub(super) fn delete_range(&mut self, tree: TreeId, bounds: Bounds<'_>) -> Result<u64> {
         let mut count = self.stored.delete_range(tree, bounds)?;
         while let Some(key) = self.next_key(tree, bounds, Direction::Forward, None)? {
             count += u64::from(self.delete(tree, &key)?);
@@ -469,80 +451,27 @@ impl Batch for LongKeys<Box<dyn Batch + '_>> {
         Ok(count)
     }
 
-    fn append(&mut self, tree: TreeId, entries: &[Entry<'_>]) -> Result<()> {
+    pub(super) fn append(&mut self, tree: TreeId, entries: &[Entry<'_>]) -> Result<()> {
         for run in entries.chunk_by(|a, b| !is_long(a.0) && !is_long(b.0)) {
             match run {
-                [(key, value)] if is_long(key) => self.put(tree, key, value)?,
+                [(key, value)] if is_long(key) => self.put_long(tree, key, value)?,
                 _ => self.stored.append(tree, run)?,
             }
         }
         Ok(())
     }
-
-    fn put_and_keep(
-        &mut self,
-        tree: TreeId,
-        key: &[u8],
-        value: &[u8],
-        keep: Keep<'_>,
-    ) -> Result<()> {
-        if is_long(key) || is_long(keep.key) {
-            return put_with_copy(self, tree, key, value, keep);
-        }
-        self.stored.put_and_keep(tree, key, value, keep)
-    }
-
-    fn publish(self: Box<Self>, applied: Applied) -> Result<()> {
-        self.stored.publish(applied)
-    }
-
-    fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        if is_long(key) {
-            return self.put(tree, key, value);
-        }
-        self.stored.put_near(tree, key, value)
-    }
-
-    fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        if is_long(key) {
-            return self.put(tree, key, value);
-        }
-        self.stored.put_apart(tree, key, value)
-    }
-
-    fn put_encoded(
-        &mut self,
-        tree: TreeId,
-        key: &[u8],
-        value: &[u8],
-        keep: Option<Keep<'_>>,
-        encoding: Encoding<'_>,
-    ) -> Result<bool> {
-        if is_long(key) || keep.is_some_and(|keep| is_long(keep.key)) {
-            return Ok(false);
-        }
-        self.stored.put_encoded(tree, key, value, keep, encoding)
-    }
-
-    forward! { stored:
-        fn keeps_without_copy(&self, length: usize) -> bool;
-        fn reserve(&mut self, bytes: usize) -> Result<()>;
-        fn use_reserve(&mut self);
-        fn outdate_lost(&mut self);
-        fn discard_lost(&mut self, tree: TreeId, key: &[u8]) -> Result<()>;
-        fn prefer_speed(&mut self);
-        fn prefetch(&self, tree: TreeId, keys: &[&[u8]]);
-        fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool);
-        fn vacuum_step(&mut self) -> Result<bool>;
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use crate::layered::LayeredStore;
+    use crate::mvcc::stored::{StoredBatch, StoredSnapshot};
     use std::collections::BTreeMap;
     use std::path::Path;
+    use std::sync::Arc;
 
     use super::*;
+    use crate::backend::Applied;
     use crate::btree::{Btree, Options};
     use crate::conformance::Random;
     use crate::disk::SimDisk;
@@ -569,6 +498,7 @@ mod tests {
     fn a_tree_with_both_long_and_short_keys_behaves_like_an_ordered_map() {
         let options = Options { map_bytes: 1 << 28 };
         let store = Btree::open(&SimDisk::new(), Path::new("/store"), options).unwrap();
+        let store = LayeredStore::from(Arc::new(store));
         let random = &mut Random::new(1);
         let mut models = [const { BTreeMap::new() }; 2];
         for step in 0..3000_u32 {
@@ -581,7 +511,7 @@ mod tests {
             let start = range.0.as_ref();
             let end = range.1.as_ref();
             let bounds = (start.map(Vec::as_slice), end.map(Vec::as_slice));
-            let mut batch = begin(&store).unwrap();
+            let mut batch = StoredBatch::begin(&store).unwrap();
             match random.below(50) {
                 0 => {
                     let gone = model.extract_if(.., |key, _| range.contains(key)).count();
@@ -597,7 +527,7 @@ mod tests {
                 }
             }
             batch.publish(Applied::default()).unwrap();
-            let read = snapshot(&store).unwrap();
+            let read = StoredSnapshot::newest(&store).unwrap();
             let found = read.get(tree, &key).unwrap().map(Cow::into_owned);
             assert_eq!(found.as_ref(), model.get(&key));
             let mut expected: Vec<_> = model.iter().filter(|it| range.contains(it.0)).collect();
@@ -624,7 +554,7 @@ mod tests {
                 expected.reverse();
             }
         }
-        let mut batch = begin(&store).unwrap();
+        let mut batch = StoredBatch::begin(&store).unwrap();
         let all = (Unbounded, Unbounded);
         for tree in [0, 1].map(TreeId) {
             assert!(batch.delete_range(tree, all).unwrap() > 0);
@@ -634,8 +564,8 @@ mod tests {
 
     #[test]
     fn the_trie_entries_of_a_long_key_have_their_golden_bytes() {
-        let store = crate::engines::memory::Memory::new();
-        let mut batch = begin(&store).unwrap();
+        let store = LayeredStore::from(Arc::new(crate::engines::memory::Memory::new()));
+        let mut batch = StoredBatch::begin(&store).unwrap();
         batch.put(TreeId(1), &[7; 1930], b"v").unwrap();
         let link = [&[2, 0, 0, 0, 0, 0, 0, 0, 1][..], &[7; 1918], &[0]].concat();
         let last = [&[2, 0, 0, 0, 0, 0, 0, 0, 8][..], &[7; 12]].concat();

@@ -60,6 +60,7 @@ mod snapshot;
 mod space;
 mod state;
 mod store;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod times;

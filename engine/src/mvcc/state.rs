@@ -8,9 +8,10 @@ use super::entries::put_meta;
 use super::error::{MvccError, Result};
 use super::keys::{LOADING, PRUNED, Revision, STATE};
 use super::options::CommandLimits;
+use super::stored::StoredBatch;
 use super::times::Dating;
 use super::usage::Usage;
-use crate::backend::{Batch, Read};
+use crate::backend::Read;
 
 const FORMAT: u8 = 3;
 /// The format version of a store that has unfinished deferred range deletions. Releases without
@@ -140,7 +141,7 @@ impl MvccState {
     }
 
     /// Writes the parts of the state that differ from `before`.
-    pub(super) fn store(&self, before: &Self, batch: &mut dyn Batch) -> Result<()> {
+    pub(super) fn store(&self, before: &Self, batch: &mut StoredBatch<'_>) -> Result<()> {
         let mut record = self.encode();
         if record != before.encode() || self.has_pieces != before.has_pieces {
             if self.has_pieces {

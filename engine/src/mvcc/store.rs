@@ -22,14 +22,16 @@ use super::lease::{self, LeaseChange};
 use super::options::{BatchOptions, CommandLimits, CompactBudget};
 use super::reply::{self, PreviousValues, ReplyBudget};
 use super::state::MvccState;
+use super::stored::{StoredBatch, StoredSnapshot};
 use super::times::{Dating, TimeMark, date};
 use super::txn::CompressedValues;
 use super::validate::check_shape;
 use super::view::View;
 use super::write::{BatchWriter, OperationCounts, Scratch};
-use super::{LATEST, META, compaction, long_keys, txn, upgrade};
+use super::{LATEST, META, compaction, txn, upgrade};
 use crate::activity::Activity;
-use crate::backend::{Applied, Backend, Lookahead, Upkeep};
+use crate::backend::{Applied, StoreHint};
+use crate::layered::{LayeredStore, Lookahead, Upkeep};
 
 /// The response to a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,7 +99,7 @@ impl Reader {
 
 /// The revisioned store. This handle is its only writer.
 pub struct Store {
-    backend: Arc<dyn Backend>,
+    backend: LayeredStore,
     state: MvccState,
     newest: Arc<ArcSwap<View>>,
     scratch: Scratch,
@@ -130,12 +132,13 @@ impl Store {
     /// # Errors
     /// [`MvccError::Format`] if a newer version wrote the store, [`MvccError::HalfLoaded`], and
     /// those [of the store](crate::mvcc::MvccError#errors-of-the-store).
-    pub fn open(backend: Arc<dyn Backend>) -> Result<Self> {
-        backend.keep_twice(META);
-        upgrade::upgrade(&*backend)?;
-        let state = MvccState::load(&*long_keys::snapshot(&*backend)?)?;
-        let is_trie_vacant = is_trie_vacant(&*backend, state)?;
-        let view = view_of(&*backend, state, is_trie_vacant)?;
+    pub fn open(backend: impl Into<LayeredStore>) -> Result<Self> {
+        let backend = backend.into();
+        backend.hint(StoreHint::KeepTwice(META));
+        upgrade::upgrade(&backend)?;
+        let state = MvccState::load(&*StoredSnapshot::newest(&backend)?)?;
+        let is_trie_vacant = is_trie_vacant(&backend, state)?;
+        let view = view_of(&backend, state, is_trie_vacant)?;
         Ok(Self {
             backend,
             state,
@@ -155,15 +158,15 @@ impl Store {
 
     /// Renews the view, after damaged pages were found or replaced.
     pub(super) fn reload(&mut self) -> Result<()> {
-        self.is_trie_vacant = self.is_trie_vacant || is_trie_vacant(&*self.backend, self.state)?;
-        let view = view_of(&*self.backend, self.state, self.is_trie_vacant)?;
+        self.is_trie_vacant = self.is_trie_vacant || is_trie_vacant(&self.backend, self.state)?;
+        let view = view_of(&self.backend, self.state, self.is_trie_vacant)?;
         self.state.dating = Dating::of(view.read())?;
         self.newest.store(Arc::new(view));
         Ok(())
     }
 
     /// Returns the storage engine, for checkpoints and sizes.
-    pub fn backend(&self) -> &Arc<dyn Backend> {
+    pub fn backend(&self) -> &LayeredStore {
         &self.backend
     }
 
@@ -241,7 +244,7 @@ impl Store {
         let added = std::mem::replace(&mut self.added, CompactBudget::NONE);
         self.survey.expire(now);
         if self.survey.is_pending() {
-            let stored = long_keys::snapshot_unless(self.is_trie_vacant, &*self.backend)?;
+            let stored = StoredSnapshot::newest_unless(self.is_trie_vacant, &self.backend)?;
             self.survey.step(&*stored, self.limits, now)?;
             return Ok(true);
         }
@@ -257,7 +260,7 @@ impl Store {
             };
         }
         // Early compaction may have new work after each batch, so the vacuum cannot wait for its end.
-        if !upkeep.is_vacuum_on(&*self.backend, now, idle) {
+        if !upkeep.is_vacuum_on(&self.backend, now, idle) {
             return Ok(is_compacting);
         }
         match self.upkeep_step(|txn| txn.vacuum_step()) {
@@ -285,11 +288,11 @@ impl Store {
     /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn begin(&mut self, options: BatchOptions) -> Result<WriteTxn<'_>> {
         let dated = self.state.revision;
-        let batch = long_keys::begin_unless(self.is_trie_vacant, &*self.backend)?;
+        let batch = StoredBatch::begin_unless(self.is_trie_vacant, &self.backend)?;
         // Renews the view if the last batch was dropped. On a full disk, the engine's maintenance
         // frees nothing while the view pins an older state.
         if std::mem::replace(&mut self.is_unpublished, true) {
-            let view = view_of(&*self.backend, self.state, self.is_trie_vacant)?;
+            let view = view_of(&self.backend, self.state, self.is_trie_vacant)?;
             self.newest.store(Arc::new(view));
         }
         let writer = BatchWriter {
@@ -316,7 +319,7 @@ impl Store {
             writer,
             published: &mut self.state,
             survey: &mut self.survey,
-            backend: &*self.backend,
+            backend: &self.backend,
             newest: &self.newest,
             added: &mut self.added,
             needed: self.needed,
@@ -335,15 +338,15 @@ impl Store {
     /// Checks the whole store: runs the engine's check, then [`View::check`].
     ///
     /// # Errors
-    /// Returns the errors of [`Backend::check`] and [`View::check`].
+    /// Returns the errors of [`LayeredStore::check`] and [`View::check`].
     pub fn check(&self) -> Result<MvccReport> {
         self.backend.check()?;
         self.view().check()
     }
 }
 
-fn view_of(backend: &dyn Backend, state: MvccState, is_trie_vacant: bool) -> Result<View> {
-    let snapshot = long_keys::snapshot_unless(is_trie_vacant, backend)?;
+fn view_of(backend: &LayeredStore, state: MvccState, is_trie_vacant: bool) -> Result<View> {
+    let snapshot = StoredSnapshot::newest_unless(is_trie_vacant, backend)?;
     Ok(View::new(snapshot, state))
 }
 
@@ -356,7 +359,7 @@ pub struct WriteTxn<'s> {
     /// The store's cache of hashes and sizes precomputed for large deletions. The transaction takes its
     /// content, and puts it back only if it commits.
     survey: &'s mut Survey,
-    pub(super) backend: &'s dyn Backend,
+    pub(super) backend: &'s LayeredStore,
     newest: &'s ArcSwap<View>,
     added: &'s mut CompactBudget,
     needed: i64,
@@ -424,12 +427,12 @@ impl WriteTxn<'_> {
     /// Lets the rest of the batch use the space that the engine reserves for a full disk. Large
     /// deletions and compactions do this automatically.
     pub fn use_reserve(&mut self) {
-        self.writer.batch.stored_mut().use_reserve();
+        self.writer.batch.stored_mut().below().use_reserve();
     }
 
     /// Lets the rest of the batch save time rather than space, because many writes wait.
     pub fn prefer_speed(&mut self) {
-        self.writer.batch.stored_mut().prefer_speed();
+        self.writer.batch.stored_mut().below().prefer_speed();
     }
 
     /// Applies further commands by the rules of `version` instead of the newest ones.
@@ -464,7 +467,12 @@ impl WriteTxn<'_> {
         match self.time {
             Some(time) if time > 0 && revision <= state.revision => {
                 let mark = TimeMark { revision, time };
-                date(&mut state.dating, &mut **batch, mark, self.is_leaders_time)
+                date(
+                    &mut state.dating,
+                    batch.stored_mut(),
+                    mark,
+                    self.is_leaders_time,
+                )
             }
             _ => Ok(()),
         }
@@ -490,7 +498,7 @@ impl WriteTxn<'_> {
         // A put reads the value that it replaces only to report it in an event.
         let collector = self.writer.collector.as_ref();
         let whole = collector.is_some_and(EventCollector::is_open);
-        ahead.step(&mut *self.writer.batch, LATEST, whole);
+        ahead.step(self.writer.batch.stored_mut().below(), LATEST, whole);
     }
 
     /// Returns the bytes of keys and values in all answers so far.
@@ -581,14 +589,14 @@ impl WriteTxn<'_> {
             }
             Command::Compaction(request) => {
                 compaction::compact(&*writer.batch, &mut writer.state, request.revision)?;
-                writer.batch.stored_mut().use_reserve();
+                writer.batch.stored_mut().below().use_reserve();
                 CommandResponse::Compaction
             }
             Command::MemberAttributes(member) => {
                 let mut body = Vec::new();
                 command.encode_body(&mut body);
                 let name = numbered(MEMBER, member.member_id);
-                put_meta(&mut *writer.batch, &name, &body)?;
+                put_meta(writer.batch.stored_mut(), &name, &body)?;
                 CommandResponse::MemberAttributes
             }
             Command::LeaseGrant(request) => {
@@ -617,7 +625,7 @@ impl WriteTxn<'_> {
         if name.starts_with(RESERVED) {
             return Err(MvccError::ReservedName(name.to_vec()));
         }
-        put_meta(&mut *self.writer.batch, name, value)
+        put_meta(self.writer.batch.stored_mut(), name, value)
     }
 
     /// Returns the record stored under `name`, changes of this batch included.
@@ -654,12 +662,12 @@ impl WriteTxn<'_> {
     }
 
     /// Gives some free space back to the file system if a vacuum is running. Returns
-    /// whether there is more to do. See [`Backend::start_vacuum`].
+    /// whether there is more to do. See [`LayeredStore::start_vacuum`].
     ///
     /// # Errors
     /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn vacuum_step(&mut self) -> Result<bool> {
-        Ok(self.writer.batch.vacuum_step()?)
+        Ok(self.writer.batch.stored_mut().below().vacuum_step()?)
     }
 
     /// Makes the batch visible. `applied` is the last log entry whose effect it includes.
@@ -679,7 +687,7 @@ impl WriteTxn<'_> {
             ..
         } = self.writer;
         state.has_pieces = batch.is_on;
-        state.store(self.published, &mut *batch)?;
+        state.store(self.published, batch.stored_mut())?;
         batch.publish(applied)?;
         *self.survey = survey;
         *self.is_unpublished = false;

@@ -19,8 +19,9 @@ use super::range::{self, OnBreak, RangeCursor, ReadAt};
 use super::record::{LogEntry, VersionRecord};
 use super::reply::PreviousValues;
 use super::state::MvccState;
+use super::stored::{SharedRead, StoredSnapshot};
 use super::{LATEST, META, long_keys, txn};
-use crate::backend::{ALL_KEYS, Applied, Direction, MAX_TREES, Read, Snapshot, TreeId};
+use crate::backend::{ALL_KEYS, Applied, Direction, MAX_TREES, Read, TreeId};
 use crate::compression::compressed;
 
 /// Approximate cost of counting one key that exceeds the storage engine's key length limit, as a multiple of
@@ -40,17 +41,15 @@ pub struct LiveSums {
 /// A published store state. Later batches do not change it. While a view is held, the space of its
 /// old pages cannot be reused.
 pub struct View {
-    snapshot: Arc<dyn Snapshot>,
+    snapshot: StoredSnapshot,
     state: MvccState,
 }
 
 impl View {
-    pub(super) fn new(snapshot: Arc<dyn Snapshot>, state: MvccState) -> Self {
-        let snapshot = if state.has_pieces {
-            Arc::new(Mask(snapshot))
-        } else {
-            snapshot
-        };
+    pub(super) fn new(mut snapshot: StoredSnapshot, state: MvccState) -> Self {
+        if state.has_pieces {
+            snapshot.read = Arc::new(Mask(snapshot.read));
+        }
         Self { snapshot, state }
     }
 
@@ -58,18 +57,18 @@ impl View {
         &*self.snapshot
     }
 
-    /// Returns `result`. If it tells of a damaged entry, the engine learns of that, and keeps later
+    /// Returns `result`. If it tells of a damaged entry, the store learns of that, and keeps later
     /// values away from the damage.
     #[inline]
     pub(super) fn noted<T>(&self, result: Result<T>) -> Result<T> {
         if let Err(error @ MvccError::Damaged { .. }) = &result {
-            self.snapshot.note_damage(&error.to_string());
+            self.snapshot.damage.note_unplaced(&error.to_string());
         }
         result
     }
 
-    pub(super) fn into_entries(self) -> Arc<dyn Snapshot> {
-        self.snapshot
+    pub(super) fn into_entries(self) -> SharedRead {
+        self.snapshot.read
     }
 
     pub(super) fn state(&self) -> &MvccState {
@@ -89,7 +88,7 @@ impl View {
 
     /// Returns the last log entry whose effect this view includes.
     pub fn applied(&self) -> Applied {
-        self.snapshot.applied()
+        self.snapshot.below.applied()
     }
 
     /// Returns the hash of all live keys.
@@ -157,7 +156,7 @@ impl View {
             ..self.state
         };
         Arc::new(Self {
-            snapshot: Arc::clone(&self.snapshot),
+            snapshot: self.snapshot.clone(),
             state,
         })
     }
@@ -182,7 +181,7 @@ impl View {
     /// disk.
     #[inline]
     pub fn may_wait(&self, key: Option<&[u8]>) -> bool {
-        self.snapshot.may_wait(key.map(|key| (LATEST, key)))
+        self.snapshot.below.may_wait(key.map(|key| (LATEST, key)))
     }
 
     /// Waits until the value of `key` is in memory.
@@ -314,7 +313,7 @@ impl View {
         for tree in (0..MAX_TREES as u8).map(TreeId) {
             bytes += self.snapshot.sums(tree, ALL_KEYS)?.bytes;
         }
-        Ok(bytes.saturating_sub_signed(self.snapshot.saved_bytes()))
+        Ok(bytes.saturating_sub_signed(self.snapshot.below.saved_bytes()))
     }
 
     /// Returns number and size of the live keys of `range`, in O(log n) on the B+tree. The size is that before

@@ -24,7 +24,9 @@ use super::state::MvccState;
 use super::txn::CompressedValue;
 use super::usage::{Usage, growth_of_put};
 use super::{DEAD, LATEST, UNDO_LOG};
-use crate::backend::{Batch, Encoding, Keep, Peek};
+use crate::backend::{Keep, Peek};
+use crate::compression::compressed::Encoding;
+use crate::layered::Put;
 
 /// Buffers that are reused for every write.
 #[derive(Default)]
@@ -68,7 +70,7 @@ struct PreparedVersion<'k> {
 }
 
 impl<'b> OldVersion<'b> {
-    fn find(batch: &'b dyn Batch, key: &[u8], needs_value: bool) -> Result<Option<Self>> {
+    fn find(batch: &'b MaskedBatch<'_>, key: &[u8], needs_value: bool) -> Result<Option<Self>> {
         let Some(found) = batch.peek(LATEST, key)? else {
             let tombstone = batch.get(DEAD, key)?;
             return Ok(tombstone.map(|bytes| Self {
@@ -84,7 +86,7 @@ impl<'b> OldVersion<'b> {
         };
         let suffices = |bytes: &[u8]| !needs_value && has_metadata(bytes);
         Ok(Some(Self {
-            found: whole_unless(batch, LATEST, key, found, suffices)?,
+            found: whole_unless(&**batch, LATEST, key, found, suffices)?,
             place,
         }))
     }
@@ -131,14 +133,15 @@ fn encode_version(
 /// If the former value is damaged, the new one is lost too. The engine then stores the fields of the
 /// record alone, so that this member stays in step with the others until it has healed.
 fn put_compressed(
-    batch: &mut dyn Batch,
+    batch: &mut MaskedBatch<'_>,
     key: &[u8],
     record: &mut Vec<u8>,
     keep: Option<Keep<'_>>,
     value: CompressedValue<'_>,
     encoding: Encoding<'_>,
 ) -> Result<bool> {
-    let is_stored = batch.put_encoded(LATEST, key, record, keep, encoding)?;
+    let is_stored =
+        (batch.stored_mut()).put_with(LATEST, key, record, Put::Encoded(encoding, keep))?;
     if is_stored || record.len() == encoding.start + encoding.length {
         return Ok(is_stored);
     }
@@ -149,16 +152,14 @@ fn put_compressed(
         Err(error) => return Err(error.into()),
     };
     let is_lost = built.is_err();
-    let is_stored = batch.put_encoded(
-        LATEST,
-        key,
-        record,
-        keep,
+    let put = Put::Encoded(
         Encoding {
             is_lost,
             ..encoding
         },
-    )?;
+        keep,
+    );
+    let is_stored = batch.stored_mut().put_with(LATEST, key, record, put)?;
     if !is_stored {
         built?;
     }
@@ -299,7 +300,7 @@ impl BatchWriter<'_> {
         if !put.ignore_value {
             return Ok(growth);
         }
-        let old = OldVersion::find(&*self.batch, put.key, false)?;
+        let old = OldVersion::find(&self.batch, put.key, false)?;
         let Some(old) = old.filter(|old| old.place != OldPlace::Tombstone) else {
             return Ok(growth);
         };
@@ -378,7 +379,7 @@ impl BatchWriter<'_> {
         let mut is_watched = self.is_watched();
         let is_replied = put.prev_kv && budget.wanted;
         let needs_value = put.ignore_value || is_replied && !self.as_etcd;
-        let mut old = OldVersion::find(&*self.batch, key, needs_value)?;
+        let mut old = OldVersion::find(&self.batch, key, needs_value)?;
         if let Some(old) = old.as_mut().filter(|_| is_watched || is_replied)
             && !complete_if_intact(&*self.batch, key, &mut old.found)?
         {
@@ -477,15 +478,14 @@ impl BatchWriter<'_> {
             key: &log_key,
             head: change,
         });
-        let batch = &mut *self.batch;
+        let batch = &mut self.batch;
         let is_stored = match prepared.compressed {
             Some((value, encoding)) => put_compressed(batch, key, record, keep, value, encoding)?,
             None => false,
         };
-        match keep {
-            _ if is_stored => {}
-            Some(keep) => batch.put_and_keep(LATEST, key, record, keep)?,
-            None => batch.put(LATEST, key, record)?,
+        if !is_stored {
+            let put = keep.map_or(Put::Plain, Put::Keeping);
+            batch.stored_mut().put_with(LATEST, key, record, put)?;
         }
         if let Some(length) = kept {
             return Ok(logged + length);
@@ -496,7 +496,7 @@ impl BatchWriter<'_> {
         }
         // The undo entry is stored inline in its leaf. If it were in the value log, compaction
         // would need a disk read to remove it.
-        self.batch.put_near(UNDO_LOG, &log_key, change)?;
+        (self.batch.stored_mut()).put_with(UNDO_LOG, &log_key, change, Put::NEAR)?;
         Ok(logged)
     }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, TryRecvError};
 
-use crate::backend::Backend;
+use crate::layered::LayeredStore;
 use crate::task::{Next, Task};
 use crate::threads;
 use crate::tuning::{
@@ -55,7 +55,7 @@ pub trait Machine {
     }
 
     /// Returns the storage engine.
-    fn backend(&self) -> &dyn Backend;
+    fn backend(&self) -> &LayeredStore;
 
     /// Returns whether the operation failed because the disk is full.
     fn is_no_space(error: &Self::Error) -> bool;

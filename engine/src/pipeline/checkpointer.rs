@@ -6,7 +6,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::backend::{Backend, CheckpointPace, CheckpointReason};
+use crate::backend::CheckpointReason;
+use crate::layered::{CheckpointPace, LayeredStore};
 use crate::tuning::{
     ENGINE_CHECKPOINT_INTERVAL, ENTRIES_CHECKPOINT_INTERVAL, FREEING_CHECKPOINT_LOG_FACTOR,
     FREEING_CHECKPOINT_PATIENCE, FREEING_CHECKPOINT_SLACK_BYTES,
@@ -82,7 +83,7 @@ impl Checkpointer {
         &self,
         now: Instant,
         position: Position,
-        backend: &dyn Backend,
+        backend: &LayeredStore,
         is_awaited: bool,
     ) -> bool {
         self.reason(now, position, backend, is_awaited).is_some()
@@ -93,7 +94,7 @@ impl Checkpointer {
         &self,
         now: Instant,
         position: Position,
-        backend: &dyn Backend,
+        backend: &LayeredStore,
         is_awaited: bool,
     ) -> Option<CheckpointReason> {
         let since = self.pace.since(now);
@@ -134,6 +135,7 @@ impl Checkpointer {
 #[cfg(test)]
 mod tests {
     use std::path::Path;
+    use std::sync::Arc;
 
     use super::*;
     use crate::backend::{Applied, TreeId};
@@ -144,6 +146,7 @@ mod tests {
     fn pages_dirtied_by_maintenance_trigger_a_checkpoint_without_log_growth() {
         let options = Options { map_bytes: 1 << 29 };
         let store = Btree::open(&SimDisk::new(), Path::new("/store"), options).unwrap();
+        let store = LayeredStore::from(Arc::new(store));
         let mut keys = 0_u32..;
         let mut add = |mib, index| {
             let mut batch = store.begin().unwrap();
@@ -153,7 +156,7 @@ mod tests {
             batch.publish(Applied { term: 1, index }).unwrap();
             let reason = store.checkpoint_reason(false);
             assert!(reason.is_none_or(|it| it == CheckpointReason::UnloggedPages));
-            store.wants_checkpoint(false)
+            store.checkpoint_reason(false).is_some()
         };
         assert!(!add(140, 1), "the log decides about its own pages");
         assert!(!add(130, 1), "most new pages are those of the log");
@@ -167,6 +170,7 @@ mod tests {
     fn a_large_checkpoint_that_only_frees_pages_waits_for_log_growth_or_30_seconds() {
         let options = Options { map_bytes: 1 << 28 };
         let store = Btree::open(&SimDisk::new(), Path::new("/store"), options).unwrap();
+        let store = LayeredStore::from(Arc::new(store));
         for (index, step) in [(1, 1), (2, 10)] {
             store.checkpoint().unwrap();
             let mut batch = store.begin().unwrap();
@@ -196,6 +200,7 @@ mod tests {
     fn a_checkpoint_is_deferred_until_the_log_is_as_large_as_the_pages_to_rewrite() {
         let options = Options { map_bytes: 1 << 26 };
         let store = Btree::open(&SimDisk::new(), Path::new("/store"), options).unwrap();
+        let store = LayeredStore::from(Arc::new(store));
         let put_every = |step: usize, index| {
             let mut batch = store.begin().unwrap();
             for key in (0..40_000_u32).step_by(step) {

@@ -1,12 +1,11 @@
 //! The scrub task: verifies store and log in small steps, to find damage early.
 
-use std::sync::Arc;
 use std::time::Instant;
 
 use crossbeam::channel::{Receiver, TryRecvError};
 
 use crate::activity::Activity;
-use crate::backend::{Backend, Scrubber};
+use crate::layered::{LayeredStore, Scrubber};
 use crate::task::{Next, Task};
 use crate::wal::WalReader;
 
@@ -20,7 +19,7 @@ pub struct Scrub<B> {
     has_begun: bool,
 }
 
-impl<B: Fn() -> Arc<dyn Backend>> Scrub<B> {
+impl<B: Fn() -> LayeredStore> Scrub<B> {
     /// Returns a task that verifies `log` and the storage engine that `backend` returns.
     pub fn new(scrubber: Scrubber, log: WalReader, backend: B, queue: Receiver<()>) -> Self {
         Self {
@@ -33,7 +32,7 @@ impl<B: Fn() -> Arc<dyn Backend>> Scrub<B> {
     }
 }
 
-impl<B: Fn() -> Arc<dyn Backend>> Task for Scrub<B> {
+impl<B: Fn() -> LayeredStore> Task for Scrub<B> {
     type Message = ();
     type Error = !;
 
@@ -51,7 +50,7 @@ impl<B: Fn() -> Arc<dyn Backend>> Task for Scrub<B> {
         }
         Ok(Next::Within(if self.has_begun {
             let _busy = Activity::Scrub.begin();
-            self.scrubber.step(&*(self.backend)(), &self.log)
+            self.scrubber.step(&(self.backend)(), &self.log)
         } else {
             self.has_begun = true;
             self.scrubber.first_pause()

@@ -2,14 +2,14 @@
 //! its loop runs one truncation step, so a shutdown or a checkpoint waits for at most one step.
 
 use std::fmt::Display;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, TryRecvError};
 
 use super::{Checkpointer, Position, Truncator};
 use crate::activity::Activity;
-use crate::backend::{Backend, BackendError, CheckpointReason};
+use crate::backend::{BackendError, CheckpointReason};
+use crate::layered::LayeredStore;
 use crate::task::{Next, Task};
 use crate::threads;
 use crate::tuning::AWAITED_VACUUM_INTERVAL;
@@ -62,7 +62,7 @@ pub trait StoreOwner {
     fn note_if_full(&self, error: &Self::Error) -> bool;
 }
 
-type Prepared<E> = Result<Option<(Arc<dyn Backend>, Position)>, E>;
+type Prepared<E> = Result<Option<(LayeredStore, Position)>, E>;
 
 /// The background task that makes checkpoints on schedule and truncates files.
 pub struct UpkeepTask<O: StoreOwner> {
@@ -96,7 +96,7 @@ impl<O: StoreOwner> UpkeepTask<O> {
 
     /// Returns whether the last checkpoint is older than a finding of damage, or than the first
     /// write after it. A recovery from that checkpoint might need the damaged bytes.
-    fn is_behind_damage(&mut self, applied: u64, backend: &dyn Backend) -> bool {
+    fn is_behind_damage(&mut self, applied: u64, backend: &LayeredStore) -> bool {
         let places = self.owner.damaged_places();
         if std::mem::replace(&mut self.damaged_places, places) != places {
             self.damaged_at = Some(applied);
@@ -154,11 +154,11 @@ impl<O: StoreOwner> Task for UpkeepTask<O> {
         let Some((backend, position)) = self.owner.prepare(jobs)?.filter(|_| !is_closed) else {
             return Ok(Next::End);
         };
-        let is_behind_damage = self.is_behind_damage(position.applied, &*backend);
+        let is_behind_damage = self.is_behind_damage(position.applied, &backend);
         let urgent = is_behind_damage.then_some(CheckpointReason::Damage);
         let schedule = &self.checkpointer;
         let is_awaited = self.owner.is_awaited();
-        let scheduled = || schedule.reason(now, position, &*backend, is_awaited);
+        let scheduled = || schedule.reason(now, position, &backend, is_awaited);
         if let Some(reason) = self.owner.reason().or(urgent).or_else(scheduled) {
             tracing::debug!("making a checkpoint: {reason:?}");
             self.checkpoint(now, position)?;

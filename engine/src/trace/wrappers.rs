@@ -11,9 +11,9 @@ use std::sync::Arc;
 use super::call::{BATCH, Call};
 use super::tape::Tape;
 use crate::backend::{
-    Applied, Backend, Batch, Bounds, CheckReport, CheckpointReason, Damage, Direction, Entry,
-    Headers, Keep, ListVisitor, Peek, PeekVisitor, Read, Result, ScrubStep, Snapshot, Stats, Sums,
-    TreeId, VacuumExtent, ValueStats, Visitor,
+    Applied, Backend, Batch, BatchHint, BatchUpkeep, Bounds, CheckReport, Damage, Direction, Entry,
+    Keep, ListVisitor, Peek, PeekVisitor, Placement, Read, Result, Scrub, ScrubStep, Snapshot,
+    Space, Stats, StoreHint, Sums, TreeId, Visitor,
 };
 use crate::forward::forward;
 
@@ -28,6 +28,7 @@ impl RecordedBackend {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Backend for RecordedBackend {
     fn snapshot(&self) -> Result<Arc<dyn Snapshot>> {
         if !self.tape.is_on() {
@@ -43,10 +44,6 @@ impl Backend for RecordedBackend {
             notes,
             inner: inner?,
         }))
-    }
-
-    fn scrub_snapshot(&self) -> Result<Arc<dyn Snapshot>> {
-        self.inner.scrub_snapshot()
     }
 
     fn begin(&self) -> Result<Box<dyn Batch + '_>> {
@@ -68,30 +65,37 @@ impl Backend for RecordedBackend {
         self.inner.checkpoint()
     }
 
+    fn scrub(&self) -> &dyn Scrub {
+        self
+    }
+
     forward! { inner:
         fn name(&self) -> &'static str;
         fn durable(&self) -> Applied;
-        fn hurry(&self);
-        fn lock_in_memory(&self);
-        fn expect_writes(&self, count: u64);
-        fn wants_checkpoint(&self, has_time: bool) -> bool;
-        fn checkpoint_reason(&self, has_time: bool) -> Option<CheckpointReason>;
-        fn lacks_room(&self) -> bool;
-        fn free_bytes(&self) -> u64;
-        fn wants_vacuum(&self, idle: bool) -> bool;
-        fn start_vacuum(&self, extent: VacuumExtent);
-        fn vacuums(&self) -> bool;
-        fn truncate_step(&self, max_bytes: u64) -> Result<bool>;
+        fn hint(&self, hint: StoreHint) -> bool;
         fn stats(&self) -> Stats;
-        fn value_stats(&self) -> ValueStats;
         fn check(&self) -> Result<CheckReport>;
-        fn scrub_step(&self, budget_bytes: u64) -> ScrubStep;
-        fn scrub_position(&self) -> Vec<u8>;
-        fn resume_scrub(&self, position: &[u8]);
-        fn damage(&self) -> Damage;
-        fn suspect_damage(&self);
-        fn keep_twice(&self, tree: TreeId);
-        fn list_keys(&self, tree: TreeId, visit: &mut ListVisitor<'_>) -> Result<()>;
+        fn space(&self) -> &dyn Space;
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl Scrub for RecordedBackend {
+    fn scrub_step(&self, position: &mut Vec<u8>, budget_bytes: u64) -> ScrubStep {
+        self.inner.scrub().scrub_step(position, budget_bytes)
+    }
+
+    /// Never falls back to [`Backend::snapshot`], whose reads are recorded.
+    fn scrub_snapshot(&self) -> Result<Option<Arc<dyn Snapshot>>> {
+        self.inner.scrub_snapshot().map(Some)
+    }
+
+    fn damage(&self) -> Damage {
+        self.inner.scrub().damage()
+    }
+
+    fn list_keys(&self, tree: TreeId, visit: &mut ListVisitor<'_>) -> Result<bool> {
+        self.inner.scrub().list_keys(tree, visit)
     }
 }
 
@@ -215,6 +219,7 @@ impl<T, N: Notes> Recorded<T, N> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<T: Deref<Target: Read>, N: Notes> Read for Recorded<T, N> {
     fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
         let value = self.inner.get(tree, key)?;
@@ -273,15 +278,16 @@ impl<T: Deref<Target: Read>, N: Notes> Read for Recorded<T, N> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Snapshot for Recorded<Arc<dyn Snapshot>, SnapshotNotes> {
     forward! { inner:
         fn applied(&self) -> Applied;
         fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool;
-        fn note_damage(&self, what: &str);
         fn saved_bytes(&self) -> i64;
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Batch for Recorded<Box<dyn Batch + '_>, BatchNotes<'_>> {
     fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
         self.inner.put(tree, key, value)?;
@@ -289,15 +295,9 @@ impl Batch for Recorded<Box<dyn Batch + '_>, BatchNotes<'_>> {
         Ok(())
     }
 
-    fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        self.inner.put_near(tree, key, value)?;
-        self.note_put(tree, key, value, true);
-        Ok(())
-    }
-
-    fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        self.inner.put_apart(tree, key, value)?;
-        self.note_put(tree, key, value, false);
+    fn put_placed(&mut self, tree: TreeId, key: &[u8], value: &[u8], at: Placement) -> Result<()> {
+        self.inner.put_placed(tree, key, value, at)?;
+        self.note_put(tree, key, value, at == Placement::Near);
         Ok(())
     }
 
@@ -355,15 +355,7 @@ impl Batch for Recorded<Box<dyn Batch + '_>, BatchNotes<'_>> {
     }
 
     forward! { inner:
-        fn keeps_without_copy(&self, length: usize) -> bool;
-        fn reserve(&mut self, bytes: usize) -> Result<()>;
-        fn use_reserve(&mut self);
-        fn outdate_lost(&mut self);
-        fn discard_lost(&mut self, tree: TreeId, key: &[u8]) -> Result<()>;
-        fn prefer_speed(&mut self);
-        fn keep_headers(&mut self, headers: Arc<dyn Headers>) -> bool;
-        fn prefetch(&self, tree: TreeId, keys: &[&[u8]]);
-        fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool);
-        fn vacuum_step(&mut self) -> Result<bool>;
+        fn hint(&mut self, hint: BatchHint<'_>) -> bool;
+        fn upkeep(&mut self) -> &mut dyn BatchUpkeep;
     }
 }

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use varve_engine::backend::{Applied, Backend, TreeId};
+use varve_engine::backend::{Applied, Backend, StoreHint, TreeId};
 use varve_engine::btree::{Btree, Options};
 use varve_engine::disk::Disk;
 use varve_engine::disk::frozen::FrozenDisk;
@@ -59,7 +59,7 @@ fn open_and_grow(path: &Path) {
 fn outgrow_maps(disk: &dyn Disk, path: &Path) -> Btree {
     let store = Btree::open(disk, path, Options::default()).expect("a store");
     if !disk.is_frozen() {
-        store.lock_in_memory();
+        store.hint(StoreHint::LockInMemory);
     }
     let value = |round: u8| vec![round; 1 << 20];
     let snapshots: Vec<_> = (0..70).map(|_| std::cell::OnceCell::new()).collect();

@@ -4,7 +4,8 @@ use std::ops::Bound::Unbounded;
 use std::ops::{ControlFlow, Range};
 
 use varve_engine::backend::{
-    Applied, Backend, Batch, Bounds, Direction, Keep, Read, Result, TreeId, VacuumExtent,
+    Applied, Backend, Batch, Bounds, Direction, Keep, Read, Result, Scrub, Space, TreeId,
+    VacuumExtent,
 };
 use varve_engine::btree::Btree;
 use varve_engine::btree::page::{MAX_KEY_BYTES, PAGE_BYTES};
@@ -196,7 +197,7 @@ fn a_zeroed_page_of_values_costs_only_the_values_in_it() {
     let store = open(&disk).unwrap();
     let lost = || unreadable(&*store.snapshot().unwrap(), 0..COUNT, 1000);
     assert_eq!(lost(), [4, 5, 6, 7, 8]);
-    assert_eq!(store.scrub_step(u64::MAX).damage.len(), 1);
+    assert_eq!(store.scrub_step(&mut Vec::new(), u64::MAX).damage.len(), 1);
     assert!(fails(store.check()));
     assert_eq!(lost(), [4, 5, 6, 7, 8]);
 }
@@ -265,7 +266,7 @@ fn a_vacuum_moves_a_damaged_value_and_the_scrub_reports_it_until_it_is_deleted()
         drop(store);
 
         let store = open(&disk).unwrap();
-        assert_eq!(store.scrub_step(u64::MAX).damage.len(), 1);
+        assert_eq!(store.scrub_step(&mut Vec::new(), u64::MAX).damage.len(), 1);
         assert_eq!(
             unreadable(&*store.snapshot().unwrap(), 0..COUNT, *length),
             [VICTIM]
@@ -274,7 +275,12 @@ fn a_vacuum_moves_a_damaged_value_and_the_scrub_reports_it_until_it_is_deleted()
             assert!(batch.delete(TREE, &key(VICTIM)).unwrap())
         });
         vacuum(&store);
-        assert!(store.scrub_step(u64::MAX).damage.is_empty());
+        assert!(
+            store
+                .scrub_step(&mut Vec::new(), u64::MAX)
+                .damage
+                .is_empty()
+        );
         check(&store);
     }
 }

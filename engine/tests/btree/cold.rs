@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
-use varve_engine::backend::{Applied, Backend, Direction, TreeId};
+use varve_engine::backend::{Applied, Backend, BatchHint, Direction, Space, StoreHint, TreeId};
 use varve_engine::btree::page::PAGE_BYTES;
 use varve_engine::btree::{Btree, Options};
 use varve_engine::disk::{self, OpenMode};
@@ -123,7 +123,11 @@ fn read_ahead_loads_the_pages_for_the_keys_of_a_batch_into_the_page_cache() {
     let keys: Vec<_> = (0..KEYS).map(key).collect();
     let keys: Vec<_> = keys.iter().map(|key| &key[..]).collect();
     let mut batch = store.begin().unwrap();
-    batch.read_ahead(TREE, &keys, true);
+    batch.hint(BatchHint::ReadAhead {
+        tree: TREE,
+        keys: &keys,
+        whole: true,
+    });
     assert!(
         cold.wait_for(pages.min(KEYS as usize / 16)),
         "{:?}",
@@ -146,7 +150,11 @@ fn a_cold_store_requests_a_checkpoint_before_dirty_pages_cause_memory_pressure()
             let keys: Vec<_> = (0..KEYS).map(key).collect();
             let keys: Vec<_> = keys.iter().map(|key| &key[..]).collect();
             let mut batch = store.begin().unwrap();
-            batch.read_ahead(TREE, &keys, true);
+            batch.hint(BatchHint::ReadAhead {
+                tree: TREE,
+                keys: &keys,
+                whole: true,
+            });
             for number in 0..KEYS {
                 batch
                     .put(TREE, &key(number), &value(number, round))
@@ -157,9 +165,9 @@ fn a_cold_store_requests_a_checkpoint_before_dirty_pages_cause_memory_pressure()
             batch.put(TreeId(1), &[round], &vec![0; 3 << 19]).unwrap();
             batch.publish(applied(u64::from(round) + 1)).unwrap();
         }
-        let wants = store.wants_checkpoint(false);
+        let wants = store.checkpoint_reason(false).is_some();
         store.checkpoint().unwrap();
-        assert!(!store.wants_checkpoint(false));
+        assert!(store.checkpoint_reason(false).is_none());
         check(&store);
         let snapshot = store.snapshot().unwrap();
         for number in 0..KEYS {
@@ -214,7 +222,7 @@ fn a_cold_get_reads_only_its_pages() {
     let pages_read = |expected_writes| {
         let cold = Cold::new();
         let store = open(&cold.path);
-        store.expect_writes(expected_writes);
+        store.hint(StoreHint::RandomWrites(expected_writes));
         let (before, _) = cold.evicted()?;
         let snapshot = store.snapshot().unwrap();
         let found = snapshot.get(TREE, &key(1000)).unwrap();
@@ -235,7 +243,7 @@ fn a_cold_get_reads_only_its_pages() {
 fn a_store_locked_in_memory_stays_resident_as_it_grows() {
     let cold = Cold::new();
     let store = open(&cold.path);
-    store.lock_in_memory();
+    store.hint(StoreHint::LockInMemory);
     let (_, before) = cold.resident();
     let mut batch = store.begin().unwrap();
     for number in KEYS..KEYS * 3 / 2 {

@@ -3,7 +3,7 @@
 
 use std::ops::Bound::Included;
 
-use varve_engine::backend::{Applied, Backend, BackendError, TreeId};
+use varve_engine::backend::{Applied, Backend, BackendError, Scrub, TreeId};
 use varve_engine::btree::inspect::Inspector;
 use varve_engine::btree::page::{PAGE_BYTES, decode};
 use varve_engine::conformance::{KeyShape, Model, Random, compare_all, operations};

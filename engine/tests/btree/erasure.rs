@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included};
 
-use varve_engine::backend::{Applied, Backend, Batch, Keep, TreeId, Unerased, VacuumExtent};
+use varve_engine::backend::{
+    Applied, Backend, Batch, Keep, Placement, Space, TreeId, Unerased, VacuumExtent,
+};
 use varve_engine::btree::Btree;
 use varve_engine::btree::page::PAGE_BYTES;
 use varve_engine::conformance::Random;
@@ -92,7 +94,7 @@ impl Test {
                 self.model
                     .insert((HISTORY.0, number), old.unwrap_or_default());
             }
-            8 => batch.put_near(TREE, key, value).unwrap(),
+            8 => batch.put_placed(TREE, key, value, Placement::Near).unwrap(),
             9 => batch.append(TREE, &[(key, value)]).unwrap(),
             _ => batch.put(TREE, key, value).unwrap(),
         }
@@ -105,7 +107,7 @@ impl Test {
             .vacuum_step()
             .and_then(|_| batch.publish(Applied::default()));
         assert!(stepped.err().is_none_or(|error| error.is_no_space()));
-        if self.store.wants_checkpoint(false) {
+        if self.store.checkpoint_reason(false).is_some() {
             self.store.checkpoint().unwrap();
         }
     }

@@ -1,6 +1,6 @@
 //! Kernels with pages of 64 KiB, on which a file must not grow from inside a mapped page.
 
-use varve_engine::backend::{Applied, Backend, TreeId, VacuumExtent};
+use varve_engine::backend::{Applied, Backend, Space, TreeId, VacuumExtent};
 use varve_engine::btree::Btree;
 use varve_engine::disk::{Disk, OpenMode};
 

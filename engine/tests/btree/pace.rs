@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
-use varve_engine::backend::{Applied, Backend, TreeId};
+use varve_engine::backend::{Applied, Backend, Space, TreeId};
 use varve_engine::btree::{Btree, Options};
 
 use crate::hooked::HookedDisk;

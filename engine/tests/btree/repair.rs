@@ -3,7 +3,9 @@
 use std::ops::Bound::Included;
 use std::ops::ControlFlow;
 
-use varve_engine::backend::{Applied, Backend, Direction, TreeId, VacuumExtent};
+use varve_engine::backend::{
+    Applied, Backend, Direction, Placement, Scrub, Space, StoreHint, TreeId, VacuumExtent,
+};
 use varve_engine::btree::Btree;
 use varve_engine::btree::inspect::{Inspector, Payload};
 use varve_engine::btree::page::PAGE_BYTES;
@@ -180,7 +182,8 @@ fn a_branch_that_decays_in_an_open_store_is_repaired_for_old_snapshots_and_for_w
     };
     assert!(put().unwrap_err().is_damage());
     put().unwrap();
-    while !store.scrub_step(1 << 20).is_finished {}
+    let position = &mut Vec::new();
+    while !store.scrub_step(position, 1 << 20).is_finished {}
     compare_all(&*old, &model).unwrap();
     check(&store);
 }
@@ -210,14 +213,18 @@ fn a_damaged_free_map_is_rebuilt_and_a_power_loss_afterwards_loses_nothing() {
 fn the_tree_that_is_kept_twice_survives_the_loss_of_all_its_pages() {
     let disk = new_disk(false);
     let store = open(&disk).unwrap();
-    store.keep_twice(TreeId(0));
+    store.hint(StoreHint::KeepTwice(TreeId(0)));
     let mut model = Model::default();
     let mut batch = store.begin().unwrap();
     for number in 0..200 {
-        batch.put_near(TreeId(0), &[number], &[100; 99]).unwrap();
+        batch
+            .put_placed(TreeId(0), &[number], &[100; 99], Placement::Near)
+            .unwrap();
         model.tree(0).insert(vec![number], vec![100; 99]);
     }
-    batch.put_apart(TreeId(0), b"long", &[101; 9000]).unwrap();
+    batch
+        .put_placed(TreeId(0), b"long", &[101; 9000], Placement::Apart)
+        .unwrap();
     model.tree(0).insert(b"long".to_vec(), vec![101; 9000]);
     batch.publish(Applied::default()).unwrap();
     store.checkpoint().unwrap();
@@ -242,7 +249,7 @@ fn a_flipped_bit_in_the_tree_that_is_kept_twice_costs_nothing_before_its_first_c
             .unwrap();
     }
     let store = open(&disk).unwrap();
-    store.keep_twice(TreeId(0));
+    store.hint(StoreHint::KeepTwice(TreeId(0)));
     compare_all(&*store.snapshot().unwrap(), &model).unwrap();
 }
 
@@ -284,7 +291,7 @@ fn the_values_of_a_discarded_leaf_are_reported_until_the_next_open_frees_them() 
     zero(&disk, &of_level(&disk, 0));
     let store = open(&disk).unwrap();
     let mut batch = store.begin().unwrap();
-    batch.discard_lost(TreeId(1), b"").unwrap();
+    batch.upkeep().discard_lost(TreeId(1), b"").unwrap();
     batch.publish(Applied::default()).unwrap();
     store.start_vacuum(VacuumExtent::All);
     while store.vacuums() {
@@ -357,7 +364,7 @@ fn a_damaged_leaf_never_takes_over_the_keys_of_a_neighbour_that_is_emptied() {
             }
         }
         let mut batch = store.begin().unwrap();
-        batch.discard_lost(TREE, &keys[first]).unwrap();
+        batch.upkeep().discard_lost(TREE, &keys[first]).unwrap();
         batch.publish(Applied::default()).unwrap();
         for key in &keys[first..sides[1].start] {
             model.tree(1).remove(key);

@@ -1,7 +1,7 @@
 //! The scrub finds damage on the disk and names it, even if nobody reads the page. It reports
 //! nothing for an intact store, whatever runs beside it.
 
-use varve_engine::backend::{Applied, Backend, BackendError, TreeId};
+use varve_engine::backend::{Applied, Backend, BackendError, Scrub, Space, TreeId};
 use varve_engine::btree::page::PAGE_BYTES;
 use varve_engine::btree::{Btree, Options};
 use varve_engine::conformance::{Model, Random};
@@ -15,8 +15,9 @@ use crate::{check, new_disk, open, path};
 /// Runs a whole scrub pass in steps of `budget` bytes. Returns the damage found.
 fn pass(store: &Btree, budget: u64) -> Vec<BackendError> {
     let mut damage = Vec::new();
+    let position = &mut Vec::new();
     for _ in 0..1_000_000 {
-        let step = store.scrub_step(budget);
+        let step = store.scrub_step(position, budget);
         damage.extend(step.damage);
         if step.is_finished {
             return damage;
@@ -177,6 +178,7 @@ fn a_scrub_interleaved_with_writes_checkpoints_and_vacuums_reports_no_false_dama
     let store = open(&disk).expect("opens");
     let mut random = Random::new(3);
     let mut passes = 0;
+    let position = &mut Vec::new();
     for round in 10..400 {
         let mut batch = store.begin().expect("a batch");
         for _ in 0..20 {
@@ -205,7 +207,7 @@ fn a_scrub_interleaved_with_writes_checkpoints_and_vacuums_reports_no_false_dama
             }
             _ => {}
         }
-        let step = store.scrub_step(40 * PAGE_BYTES as u64);
+        let step = store.scrub_step(position, 40 * PAGE_BYTES as u64);
         assert!(step.damage.is_empty(), "{:?}", step.damage);
         // A step reads at least a page or a value, except at the end of a scrub pass, and not much
         // more than its budget.
@@ -245,10 +247,8 @@ fn a_scrub_pass_finishes_although_the_tree_grows_and_the_store_restarts() {
     let has_ended = (5..100).any(|round| {
         let store = open(&disk).expect("the store");
         append(&store, round);
-        store.resume_scrub(&position);
-        let step = store.scrub_step(1);
+        let step = store.scrub_step(&mut position, 1);
         assert!(step.damage.is_empty(), "{:?}", step.damage);
-        position = store.scrub_position();
         step.is_finished
     });
     assert!(has_ended);

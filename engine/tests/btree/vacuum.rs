@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use varve_engine::backend::{
-    Applied, Backend, BackendError, Direction, Read, TreeId, VacuumExtent,
+    Applied, Backend, BackendError, Direction, Read, Scrub, Space, TreeId, VacuumExtent,
 };
 use varve_engine::btree::inspect::Inspector;
 use varve_engine::btree::{Btree, Options};
@@ -100,7 +100,7 @@ impl Test {
             self.step();
             steps += 1;
             assert!(steps < 10_000, "a vacuum ends");
-            if self.store.wants_checkpoint(false) {
+            if self.store.checkpoint_reason(false).is_some() {
                 self.store.checkpoint().expect("checkpoint");
             }
         }
@@ -164,7 +164,7 @@ fn batches_continue_while_the_file_is_truncated() {
     let mut test = Test::with(disk.inner, store, 60_000, 60, |number| number % 8 == 0);
     test.store.checkpoint().expect("checkpoint");
     test.store.start_vacuum(VacuumExtent::Spare { idle: true });
-    while !test.store.wants_checkpoint(false) {
+    while test.store.checkpoint_reason(false).is_none() {
         test.step();
     }
     let store = &test.store;
@@ -474,7 +474,7 @@ fn checkpoints_do_not_truncate_the_file_if_the_caller_truncates_it_in_steps() {
         if test.store.truncate_step(STEP).expect("a step") {
             steps += 1;
             assert!((1..=STEP).contains(&(length - test.file_bytes())));
-            assert!(!test.store.wants_checkpoint(false));
+            assert!(test.store.checkpoint_reason(false).is_none());
         }
     }
     assert!(steps > 8 && test.file_bytes() < before / 2, "{steps} steps");
@@ -533,7 +533,7 @@ fn a_store_that_grows_during_a_vacuum_still_shrinks() {
     for first in (0..).step_by(150) {
         put(&mut test, first..first + 150);
         test.step();
-        if test.store.wants_checkpoint(false) {
+        if test.store.checkpoint_reason(false).is_some() {
             test.store.checkpoint().expect("checkpoint");
         }
         if !test.store.vacuums() {
@@ -637,7 +637,7 @@ fn readers_and_batches_continue_during_a_vacuum() {
             }
             batch.vacuum_step().expect("a step");
         });
-        if test.store.wants_checkpoint(false) {
+        if test.store.checkpoint_reason(false).is_some() {
             test.store.checkpoint().expect("checkpoint");
         }
     }
@@ -692,7 +692,7 @@ fn try_vacuum(test: &mut Test) -> Result<(), BackendError> {
             index: test.index,
         })?;
         while test.store.truncate_step(64 << 10)? {}
-        if test.store.wants_checkpoint(false) {
+        if test.store.checkpoint_reason(false).is_some() {
             test.store.checkpoint()?;
         }
     }

@@ -5,7 +5,9 @@ use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::time::Duration;
 
-use varve_engine::backend::{Applied, Backend, Batch, Direction, Result, TreeId, VacuumExtent};
+use varve_engine::backend::{
+    Applied, Backend, Batch, Direction, Result, Scrub, Space, StoreHint, TreeId, VacuumExtent,
+};
 use varve_engine::btree::Btree;
 use varve_engine::btree::inspect::{Inspector, Payload};
 use varve_engine::conformance::{Model, Random, compare_all};
@@ -430,7 +432,7 @@ fn writes_resume_on_a_full_disk_once_overwritten_values_are_reclaimed() {
 fn a_store_that_is_shutting_down_abandons_only_a_long_checkpoint() {
     let disk = new_disk(false);
     let store = open(&disk).unwrap();
-    store.hurry();
+    store.hint(StoreHint::Closing);
     std::thread::sleep(Duration::from_millis(250));
     let put = |bytes, index| {
         let mut batch = store.begin().unwrap();

@@ -6,7 +6,7 @@ use std::ops::{Bound, ControlFlow};
 use std::path::PathBuf;
 
 use rustix::fs::{Advice, fadvise};
-use varve_engine::backend::{Applied, Backend, Direction, TreeId};
+use varve_engine::backend::{Applied, Backend, Direction, Scrub, StoreHint, TreeId};
 use varve_engine::btree::{Btree, Options};
 use varve_engine::disk::psync::PsyncDisk;
 
@@ -125,9 +125,11 @@ const READERS: [Reader; 7] = [
     ("list", VALUES, |store| list(store, VALUES)),
     ("check", VALUES, |store| assert!(store.check().is_ok())),
     ("scrub", VALUES, |store| {
-        assert!(store.scrub_step(u64::MAX).is_finished);
+        assert!(store.scrub_step(&mut Vec::new(), u64::MAX).is_finished);
     }),
-    ("mlock", VALUES, Btree::lock_in_memory),
+    ("mlock", VALUES, |store| {
+        assert!(store.hint(StoreHint::LockInMemory))
+    }),
 ];
 
 #[test]

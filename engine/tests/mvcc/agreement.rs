@@ -10,9 +10,10 @@ use proptest::test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner
 use tempfile::TempDir;
 use varve_engine::backend::Applied;
 use varve_engine::btree;
-use varve_engine::compression::compressed::{self, Compression};
+use varve_engine::compression::compressed::Compression;
 use varve_engine::disk::{Disk, SimDisk};
 use varve_engine::engines::registry;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{
     BatchOptions, CommandLimits, CommandResponse, CompactBudget, DeletionLimits, Reply, Store,
 };
@@ -44,7 +45,7 @@ impl Member {
             ..registry::Options::default()
         };
         let backend = registry::open(engine, &disk, dir.path(), &options).unwrap();
-        let backend = compressed::wrap(backend, compression);
+        let backend = LayeredStore::new(backend, compression);
         let mut store = Store::open(backend.unwrap()).unwrap();
         store.limit_commands(limits);
         store.limit_deletions(DeletionLimits {

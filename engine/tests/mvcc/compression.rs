@@ -5,10 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use varve_engine::backend::{self, Applied, Compression, TreeId};
-use varve_engine::compression::compressed::wrap;
 use varve_engine::conformance::Random;
 use varve_engine::db::{Db, Options};
 use varve_engine::disk::{Disk, SimDisk};
+use varve_engine::engines::registry::open_store;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{SnapshotSink, SnapshotSource, Store};
 use varve_types::{KeyRange, RangeRequest};
 
@@ -137,7 +138,7 @@ fn exchange(plain: &Db, compressed: &Db) {
         let disk = SimDisk::new();
         disk.create_dir(Path::new("/new")).expect("a directory");
         let options = options("btree", compression).backend;
-        let backend = backend::open("btree", &disk, Path::new("/new"), &options).expect("opens");
+        let backend = open_store("btree", &disk, Path::new("/new/tree"), &options).expect("opens");
         let mut sink = SnapshotSink::new(backend.clone()).expect("empty");
         for chunk in stream(db) {
             sink.push(&chunk).expect("a good chunk");
@@ -160,10 +161,12 @@ fn with_lz4_any_value_round_trips_in_any_tree_and_a_corrupt_value_is_reported_wi
     let plain_options = options("btree", Compression::None).backend;
     let inner = backend::open("btree", &disk, Path::new("/data"), &plain_options).expect("opens");
     assert!(Arc::ptr_eq(
-        &wrap(inner.clone(), Compression::None).expect("as it is"),
+        &LayeredStore::new(inner.clone(), Compression::None)
+            .expect("as it is")
+            .into_engine(),
         &inner
     ));
-    let store = wrap(inner.clone(), Compression::Lz4).expect("wrapped");
+    let store = LayeredStore::new(inner.clone(), Compression::Lz4).expect("wrapped");
     let mut random = Random::new(9);
     let mut values = vec![
         vec![],
@@ -197,7 +200,7 @@ fn with_lz4_any_value_round_trips_in_any_tree_and_a_corrupt_value_is_reported_wi
         .publish(Applied { term: 1, index: 1 })
         .expect("publish");
     // Compressed values stay readable when compression is off.
-    let again = wrap(inner.clone(), Compression::None).expect("wrapped");
+    let again = LayeredStore::new(inner.clone(), Compression::None).expect("wrapped");
     let snapshot = again.snapshot().expect("a snapshot");
     for tree in 0..7 {
         let mut number = 0;

@@ -41,7 +41,7 @@ fn tidy(store: &mut Store) {
         if more {
             continue;
         }
-        if !store.backend().wants_checkpoint(false) {
+        if !store.backend().checkpoint_reason(false).is_some() {
             return;
         }
         store.backend().checkpoint().unwrap();

@@ -5,12 +5,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use varve_engine::backend::{Applied, Backend, Compression};
+use varve_engine::backend::{Applied, Compression};
 use varve_engine::btree::{Btree, Options};
-use varve_engine::compression::compressed;
 use varve_engine::conformance::Random;
 use varve_engine::disk::{Disk, SimDisk};
 use varve_engine::engines::memory::Memory;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{
     BatchOptions, CompactBudget, CompressedValues, DeletionLimits, Store, View, WriteTxn,
 };
@@ -199,7 +199,7 @@ pub(crate) fn apply(store: &mut Store, index: u64, commands: &[Logged]) -> Resul
 pub(crate) struct System {
     pub(crate) wal: Wal,
     pub(crate) store: Store,
-    pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) backend: LayeredStore,
     /// Positions of the entries in the log.
     positions: Vec<(u64, Lsn)>,
     group: Group,
@@ -214,10 +214,12 @@ impl System {
 
     pub(crate) fn open_with(disk: &SimDisk, has_deltas: bool) -> Result<(Self, Arc<View>), Failed> {
         let options = Options { map_bytes: 1 << 24 };
-        let mut backend: Arc<dyn Backend> = Arc::new(Btree::open(disk, Path::new(STORE), options)?);
-        if has_deltas {
-            backend = compressed::wrap(backend, Compression::Delta)?;
-        }
+        let engine = Arc::new(Btree::open(disk, Path::new(STORE), options)?);
+        let backend = if has_deltas {
+            LayeredStore::new(engine, Compression::Delta)?
+        } else {
+            engine.into()
+        };
         let mut store = Store::open(backend.clone())?;
         // Unlike the model, this store defers most of the work of a range deletion.
         store.limit_deletions(DeletionLimits {

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use flate2::read::GzDecoder;
 use tar::Archive;
-use varve_engine::backend::{Applied, Backend, Batch, Keep, TreeId, VacuumExtent};
+use varve_engine::backend::{Applied, Backend, Batch, Keep, Space, TreeId, VacuumExtent};
 use varve_engine::btree::Btree;
 use varve_engine::btree::page::PAGE_BYTES;
 use varve_engine::db::{Kv, Options, WriteBatch};

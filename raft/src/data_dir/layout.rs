@@ -18,9 +18,9 @@ use std::io::{self, ErrorKind::CrossesDevices, ErrorKind::ResourceBusy};
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use varve_engine::backend::scrub::BOOKMARK_FILE;
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::disk::psync::{PsyncDisk, create_dirs};
+use varve_engine::layered::scrub::BOOKMARK_FILE;
 use varve_engine::wal::{is_segment_name, is_spare_name};
 
 use crate::data_dir::member_file::{self, MEMBER_FILE};

@@ -322,8 +322,8 @@ fn fit_to_log(mut store: Store, replayed: &Replayed) -> Result<Store, RaftError>
 #[cfg(test)]
 mod tests {
     use std::path::Path;
+    use varve_engine::layered::LayeredStore;
 
-    use varve_engine::backend::Backend;
     use varve_engine::disk::{Disk, SimDisk};
     use varve_engine::engines::memory::Memory;
 
@@ -337,7 +337,7 @@ mod tests {
         disk.create_dir(Path::new("/data")).unwrap();
         member_file::write(&*disk, Path::new("/data"), owner).unwrap();
         let open = |_: &Path| {
-            let memory: Arc<dyn Backend> = Arc::new(Memory::new());
+            let memory = LayeredStore::from(Arc::new(Memory::new()));
             Ok(memory)
         };
         let mut config = Config::new("/data", disk, Arc::new(open));

@@ -19,10 +19,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use varve_engine::backend::Backend;
 use varve_engine::btree;
 use varve_engine::disk::{Disk, DiskError, OpenMode};
 use varve_engine::engines::memory;
+use varve_engine::layered::LayeredStore;
 use varve_engine::wal::Anchors;
 
 use crate::config::{Config, StoreOpener};
@@ -37,7 +37,7 @@ pub(crate) const FIRST_STORE: u64 = 1;
 struct Retired {
     number: u64,
     /// The storage engine of the store that awaits deletion, or `None` once it is closed.
-    backend: Option<Arc<dyn Backend>>,
+    backend: Option<LayeredStore>,
 }
 
 impl Retired {
@@ -45,7 +45,7 @@ impl Retired {
     fn is_in_use(&self) -> bool {
         // Check the handles before the readers: once no other handle exists, no new reader can
         // start.
-        let is_used = |it: &Arc<dyn Backend>| Arc::strong_count(it) > 1 || it.stats().readers > 0;
+        let is_used = |it: &LayeredStore| it.is_shared() || it.stats().readers > 0;
         self.backend.as_ref().is_some_and(is_used)
     }
 }
@@ -117,7 +117,7 @@ impl StoreFiles {
     }
 
     /// Opens a store, or creates it.
-    pub(crate) fn open(&self, number: u64) -> Result<Arc<dyn Backend>, RaftError> {
+    pub(crate) fn open(&self, number: u64) -> Result<LayeredStore, RaftError> {
         let path = self.path(number);
         let backend = (self.opener)(&path)?;
         let keeps = backend.name() == btree::NAME || path.is_dir();
@@ -143,7 +143,7 @@ impl StoreFiles {
 
     /// Disposes of a replaced store. A small store is removed at once, and any other is queued for
     /// [`StoreFiles::remove_step`]. Readers that have the store open can continue.
-    pub(crate) fn retire(&self, number: u64, backend: Arc<dyn Backend>) -> Result<(), RaftError> {
+    pub(crate) fn retire(&self, number: u64, backend: LayeredStore) -> Result<(), RaftError> {
         // Only a small B+tree or a memory store is removed at once. Other engines may open or
         // create files until their last reader has finished.
         let is_small = match backend.name() {
@@ -211,6 +211,7 @@ fn number_of(name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use std::path::Path;
+    use varve_engine::layered::LayeredStore;
 
     use varve_engine::backend::{Applied, BackendError, Options, TreeId};
     use varve_engine::disk::SimDisk;
@@ -227,9 +228,9 @@ mod tests {
         let disk = SimDisk::new();
         disk.create_dir(Path::new("/data")).unwrap();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let opener = move |path: &Path| -> Result<Arc<dyn Backend>, BackendError> {
+        let opener = move |path: &Path| -> Result<LayeredStore, BackendError> {
             let options = btree::Options { map_bytes: 1 << 26 };
-            Ok(Arc::new(btree::Btree::open(&disk, path, options)?))
+            Ok(Arc::new(btree::Btree::open(&disk, path, options)?).into())
         };
         let files = StoreFiles::new(PathBuf::from("/data"), shared, Arc::new(opener));
         let small = files.open(1).unwrap();
@@ -241,7 +242,7 @@ mod tests {
         batch.publish(Applied::default()).unwrap();
         let bytes = large.stats().file_bytes;
         files.retire(1, small).unwrap();
-        files.retire(2, Arc::clone(&large)).unwrap();
+        files.retire(2, large.clone()).unwrap();
         assert_eq!(files.numbers().unwrap(), [2]);
         assert!(!files.remove_step(1 << 20), "a handle can start a reader");
         let reader = large.snapshot().unwrap();

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use varve_engine::backend::{Backend, Unerased};
+use varve_engine::backend::Unerased;
+use varve_engine::layered::LayeredStore;
 use varve_engine::pipeline::Machine;
 use varve_types::ApiError;
 
@@ -118,7 +119,7 @@ impl AppliedMember {
         );
         self.report(batch);
         self.is_maintenance_off = false;
-        let backend = Arc::clone(old.backend());
+        let backend = old.backend().clone();
         drop(old);
         shared.files.retire(old_number, backend)
     }
@@ -369,7 +370,7 @@ impl Machine for AppliedMember {
             .swap(false, Ordering::Relaxed)
     }
 
-    fn backend(&self) -> &dyn Backend {
+    fn backend(&self) -> &LayeredStore {
         self.state_machine.backend()
     }
 

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use raft::eraftpb::ConfChangeType;
-use varve_engine::backend::Lookahead;
+use varve_engine::layered::Lookahead;
 use varve_engine::mutations::{Mutation, is_on};
 use varve_engine::mvcc::{
     CommandResponse, CompressedValues, Detour, Failures, MvccError, Reply, WriteTxn,

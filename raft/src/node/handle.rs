@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use varve_engine::backend::{Backend, Damage, ScrubStats};
+use varve_engine::backend::{Damage, ScrubStats};
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::View;
 use varve_engine::wal::WalStats;
 use varve_types::{ApiError, TxnRequest};
@@ -147,7 +148,7 @@ impl NodeHandle {
     }
 
     /// Returns the storage engine in use. A snapshot from another member replaces it.
-    pub fn backend(&self) -> Arc<dyn Backend> {
+    pub fn backend(&self) -> LayeredStore {
         self.shared.current.load().backend.clone()
     }
 

@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::Receiver;
-use varve_engine::backend::{Backend, CheckpointReason};
+use varve_engine::backend::CheckpointReason;
 use varve_engine::engines::memory;
+use varve_engine::layered::LayeredStore;
 use varve_engine::pipeline::{CheckpointPolicy, Checkpointer, Position, StoreOwner, UpkeepTask};
 use varve_types::ApiError;
 
@@ -45,12 +46,12 @@ impl NodeOwner {
     /// released to free space.
     fn durable_on_full_disk(&self) -> Option<u64> {
         let backend = &self.shared.current.load().backend;
-        let can_make_room = self.shared.needs_log_room() && releases_log(&**backend);
+        let can_make_room = self.shared.needs_log_room() && releases_log(backend);
         can_make_room.then(|| backend.durable().index)
     }
 
     /// Sets the deadlines of the periodic jobs, for monitoring.
-    fn expect_jobs(&self, backend: &dyn Backend, applied: u64) {
+    fn expect_jobs(&self, backend: &LayeredStore, applied: u64) {
         let metrics = &self.shared.metrics;
         let limit = |interval: Duration| interval.saturating_add(PERIODIC_JOB_DELAY);
         if applied > backend.durable().index {
@@ -111,13 +112,13 @@ impl StoreOwner for NodeOwner {
     fn prepare(
         &self,
         jobs: Vec<MaintenanceJob>,
-    ) -> Result<Option<(Arc<dyn Backend>, Position)>, RaftError> {
+    ) -> Result<Option<(LayeredStore, Position)>, RaftError> {
         let shared = &self.shared;
         for job in jobs {
             match job {
                 MaintenanceJob::Discard(loaded) => {
                     let number = loaded.store_number;
-                    let backend = Arc::clone(loaded.store.backend());
+                    let backend = loaded.store.backend().clone();
                     drop(loaded);
                     if let Err(error) = shared.files.retire(number, backend) {
                         tracing::warn!("cannot remove store {number}: {error}");
@@ -142,8 +143,8 @@ impl StoreOwner for NodeOwner {
             applied: shared.metrics.applied_index.load(Ordering::Relaxed),
             log_end: uncompressed_end(shared),
         };
-        let backend = Arc::clone(&shared.current.load().backend);
-        self.expect_jobs(&*backend, position.applied);
+        let backend = shared.current.load().backend.clone();
+        self.expect_jobs(&backend, position.applied);
         Ok(Some((backend, position)))
     }
 
@@ -196,7 +197,7 @@ pub(crate) fn checkpoint(shared: &Shared) -> Result<u64, RaftError> {
     let duration = &shared.metrics.checkpoint_duration;
     duration.observe(started.elapsed());
     shared.metrics.checkpoint_job.complete();
-    if releases_log(&*current.backend) {
+    if releases_log(&current.backend) {
         shared.input(TurnInput::Checkpointed(index));
         let last_summary = shared.last_summary.lock().take_if(|it| it.last() <= index);
         if let Some(summary) = last_summary {
@@ -208,7 +209,7 @@ pub(crate) fn checkpoint(shared: &Shared) -> Result<u64, RaftError> {
 
 /// Returns whether a checkpoint makes the log before it unnecessary. The memory engine starts empty, so it
 /// needs the whole log at the next start.
-fn releases_log(backend: &dyn Backend) -> bool {
+fn releases_log(backend: &LayeredStore) -> bool {
     backend.name() != memory::NAME
 }
 

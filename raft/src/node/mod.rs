@@ -45,8 +45,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{self, Receiver, Sender};
-use varve_engine::backend::Scrubber;
+use varve_engine::backend::StoreHint;
 use varve_engine::disk::Disk;
+use varve_engine::layered::Scrubber;
 use varve_engine::mvcc;
 use varve_engine::pipeline::{self, Scrub, Task};
 use varve_engine::wal::{Wal, WalConfig};
@@ -186,7 +187,7 @@ impl Node {
             return Ok(());
         };
         let shared = &self.handle.shared;
-        shared.current.load().backend.hurry();
+        shared.current.load().backend.hint(StoreHint::Closing);
         shared.input(TurnInput::Stop);
         drop(threads.stop_scrub);
         // The core drops the senders of the other threads' queues, which makes these threads exit.
@@ -283,7 +284,7 @@ impl Threads {
             log_reader,
         } = parts;
         if let Some(scrubber) = &scrubber {
-            scrubber.warn_of_known_damage(&*shared.current.load().backend);
+            scrubber.warn_of_known_damage(&shared.current.load().backend);
             let _ = shared.scrub.set(scrubber.stats());
         }
         let (stop_scrub, scrub_queue) = channel::bounded(0);
@@ -309,7 +310,7 @@ impl Threads {
         ];
         if let Some(scrubber) = scrubber {
             tasks.push(spawn("varve-scrub", shared, move |shared| {
-                let backend = || Arc::clone(&shared.current.load().backend);
+                let backend = || shared.current.load().backend.clone();
                 let mut scrub = Scrub::new(scrubber, reader, backend, scrub_queue);
                 guard("scrub", shared, || pipeline::run(&mut scrub));
             })?);

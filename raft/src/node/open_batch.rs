@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
-use varve_engine::backend::{Applied, Lookahead};
+use varve_engine::backend::Applied;
+use varve_engine::layered::Lookahead;
 use varve_engine::mutations::{Mutation, is_on};
 use varve_engine::mvcc::{OperationCounts, Published, WriteTxn};
 use varve_engine::wal::WalReader;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crossbeam::channel;
+use varve_engine::backend::StoreHint;
 use varve_engine::mvcc::Store;
 use varve_engine::pipeline::Applier;
 use varve_engine::wal::{Completion, LogWriter, WalConfig};
@@ -151,7 +152,7 @@ fn new_replica(
 ) -> Result<Replica, RaftError> {
     let applied = store.view().applied().index;
     let unapplied = replayed.log.cached_commands_after(applied);
-    store.backend().expect_writes(unapplied);
+    store.backend().hint(StoreHint::RandomWrites(unapplied));
     let leases = match LeaseTable::of_store(&store.view()) {
         // No other member has the lost leases, so they never expire.
         Err(error) if error.is_damage() && membership.members().count() == 1 => {

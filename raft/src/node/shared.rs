@@ -9,7 +9,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use arc_swap::ArcSwap;
 use crossbeam::channel::Sender;
 use parking_lot::Mutex;
-use varve_engine::backend::{Backend, Damage, ScrubStats};
+use varve_engine::backend::{Damage, ScrubStats};
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{Reader, Store, View};
 use varve_engine::wal::{Identity, WalStats};
 use varve_types::ApiError;
@@ -33,7 +34,7 @@ use crate::tuning::{CATCH_UP_POLL_INTERVAL, CATCH_UP_TIMEOUT};
 /// The store in use.
 pub(crate) struct Current {
     pub(crate) reader: Reader,
-    pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) backend: LayeredStore,
     pub(crate) number: u64,
 }
 

@@ -13,7 +13,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use varve_engine::backend::{Applied, Backend, Upkeep, VacuumExtent};
+use varve_engine::backend::{Applied, StoreHint, Upkeep, VacuumExtent};
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{BatchOptions, Failures, LiveEvents, Published, Store, View};
 use varve_engine::wal::WalReader;
 use varve_types::AlarmKind;
@@ -261,7 +262,7 @@ impl StateMachine {
     /// lines and counts.
     fn adopt(&mut self, published: &mut PublishedBatch) {
         if (self.applied.index..=published.last.index).contains(&self.replayed) {
-            self.backend().expect_writes(0); // crash recovery has ended
+            self.backend().hint(StoreHint::RandomWrites(0)); // crash recovery has ended
         }
         self.applied = published.last;
         std::mem::take(&mut published.notices).show(&self.metrics);
@@ -501,8 +502,8 @@ impl StateMachine {
     }
 
     /// Returns the storage engine.
-    pub(crate) fn backend(&self) -> &dyn Backend {
-        &**self.store.backend()
+    pub(crate) fn backend(&self) -> &LayeredStore {
+        self.store.backend()
     }
 
     /// Runs one step of compaction or vacuum, as [`Store::tidy`]. Keeps the history from revision

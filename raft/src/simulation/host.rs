@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use varve_engine::backend::{Backend, Direction};
 use varve_engine::btree::{self, Btree};
-use varve_engine::compression::compressed::{self, Compression};
+use varve_engine::compression::compressed::Compression;
 use varve_engine::disk::sim::{Fault, FaultOn, Rng};
 use varve_engine::disk::{Disk, SimDisk};
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{LATEST, UNDO_LOG};
 
 use super::inbox::Inbox;
@@ -172,9 +173,9 @@ impl Host {
         let open = opener(&self.engine, Arc::clone(&self.config.disk));
         let opened = self.opened.clone();
         Arc::new(move |path| {
-            let engine = open(path)?;
+            let engine = open(path)?.into_engine();
             opened.push(Arc::downgrade(&engine));
-            compressed::wrap(engine, compression)
+            LayeredStore::new(engine, compression)
         })
     }
 
@@ -341,7 +342,7 @@ fn opener(engine: &SimEngine, disk: Arc<dyn Disk>) -> StoreOpener {
         SimEngine::Btree => Arc::new(move |path| {
             let map_bytes = 64 << 20;
             let tree = Btree::open(&*disk, path, btree::Options { map_bytes })?;
-            Ok(Arc::new(tree))
+            Ok(Arc::new(tree).into())
         }),
     }
 }

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use varve_engine::backend::Backend;
 use varve_engine::engines::memory::Memory;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{IncrementSink, SnapshotSink, SnapshotSource, Store, View};
 use varve_types::ApiError;
 
@@ -30,9 +30,9 @@ impl World {
         let chunk_bytes = 1 + self.rng.below(8 << 10) as usize;
         let base = self.backup.take();
         let Some(base) = base.filter(|base| base.view().revision() >= view.compacted()) else {
-            let backend: Arc<dyn Backend> = Arc::new(Memory::new());
+            let backend = LayeredStore::from(Arc::new(Memory::new()));
             let mut source = SnapshotSource::new(Arc::clone(view));
-            let mut sink = SnapshotSink::new(Arc::clone(&backend))?;
+            let mut sink = SnapshotSink::new(backend.clone())?;
             while let Some(chunk) = source.next_chunk(chunk_bytes)? {
                 sink.push(&chunk)?;
             }
@@ -42,12 +42,12 @@ impl World {
         };
         let older = SnapshotSource::new(base.view()).info();
         let mut source = SnapshotSource::since(Arc::clone(view), &older)?;
-        let mut sink = IncrementSink::new(Arc::clone(base.backend()))?;
+        let mut sink = IncrementSink::new(base.backend().clone())?;
         while let Some(chunk) = source.next_chunk(chunk_bytes)? {
             sink.push(&chunk)?;
         }
         sink.finish()?;
-        let restored = Store::open(Arc::clone(base.backend()))?;
+        let restored = Store::open(base.backend().clone())?;
         let [has, expected] = [&restored.view(), view].map(|view| {
             let info = SnapshotSource::new(Arc::clone(view)).info();
             (info, view.lease_hash(), view.bytes_in_use())

@@ -21,7 +21,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::eraftpb::{Message, MessageType};
-use varve_engine::backend::Backend;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{SnapshotSink, Store};
 use varve_types::{Reader, put_bytes};
 
@@ -52,7 +52,7 @@ pub(crate) struct LoadedStore {
 struct PartialStore {
     label: Label,
     store_number: u64,
-    backend: Arc<dyn Backend>,
+    backend: LayeredStore,
     sink: SnapshotSink,
     /// Bytes loaded since the last checkpoint.
     unsaved: usize,
@@ -220,7 +220,7 @@ fn reopen(files: &StoreFiles, number: u64) -> Result<Option<PartialStore>, RaftE
 
 fn remove(partial: PartialStore, files: &StoreFiles) {
     let number = partial.store_number;
-    let backend = Arc::clone(&partial.backend);
+    let backend = partial.backend.clone();
     drop(partial);
     if let Err(error) = files.retire(number, backend) {
         tracing::warn!("cannot remove the unfinished store {number}: {error}");
@@ -445,6 +445,7 @@ impl Drop for IncomingSnapshot {
 #[cfg(test)]
 mod tests {
     use std::path::{Path, PathBuf};
+    use varve_engine::layered::LayeredStore;
 
     use raft::eraftpb::Snapshot;
     use varve_engine::backend::BackendError;
@@ -458,7 +459,7 @@ mod tests {
         disk.create_dir(Path::new("/data")).unwrap();
         let opening = disk.clone();
         let error = "no space left";
-        let opener = move |path: &Path| -> Result<Arc<dyn Backend>, BackendError> {
+        let opener = move |path: &Path| -> Result<LayeredStore, BackendError> {
             opening.open(path, OpenMode::Create).unwrap();
             Err(BackendError::Other {
                 engine: "test",

@@ -10,9 +10,9 @@
 //! addresses.
 
 use std::io::Read;
-use std::sync::Arc;
 
-use varve_engine::backend::{Applied, Backend};
+use varve_engine::backend::Applied;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{
     BatchOptions, CompactBudget, IncrementSink, MvccError, SnapshotFileReader, SnapshotInfo,
     SnapshotSink, Store, View, WriteTxn,
@@ -77,11 +77,11 @@ pub fn restore<R: Read>(
 /// Loads a full snapshot into the empty store of [`restore_with`].
 pub fn load_snapshot<R: Read>(
     config: &Config,
-    backend: &Arc<dyn Backend>,
+    backend: &LayeredStore,
     file: &mut SnapshotFileReader<R>,
 ) -> Result<SnapshotInfo, RaftError> {
-    let mut sink = SnapshotSink::new(Arc::clone(backend))?;
-    load_chunks(config, &**backend, file, |chunk| sink.push(chunk))?;
+    let mut sink = SnapshotSink::new(backend.clone())?;
+    load_chunks(config, backend, file, |chunk| sink.push(chunk))?;
     Ok(sink.finish()?)
 }
 
@@ -89,15 +89,15 @@ pub fn load_snapshot<R: Read>(
 /// [`until`](IncrementSink::until) is set, loads only the changes up to that revision.
 pub fn load_increment_until<R: Read>(
     config: &Config,
-    backend: &Arc<dyn Backend>,
+    backend: &LayeredStore,
     file: &mut SnapshotFileReader<R>,
     until: Option<i64>,
 ) -> Result<SnapshotInfo, RaftError> {
-    let mut sink = IncrementSink::new(Arc::clone(backend))?;
+    let mut sink = IncrementSink::new(backend.clone())?;
     if let Some(revision) = until {
         sink = sink.until(revision);
     }
-    load_chunks(config, &**backend, file, |chunk| sink.push(chunk))?;
+    load_chunks(config, backend, file, |chunk| sink.push(chunk))?;
     let info = sink.finish()?;
     // Checkpoint after each increment, because a backup chain may have thousands of small files.
     backend.checkpoint()?;
@@ -109,7 +109,7 @@ pub fn load_increment_until<R: Read>(
 /// disk.
 fn load_chunks<R: Read>(
     config: &Config,
-    backend: &dyn Backend,
+    backend: &LayeredStore,
     file: &mut SnapshotFileReader<R>,
     mut push: impl FnMut(&[u8]) -> Result<(), MvccError>,
 ) -> Result<(), RaftError> {
@@ -132,7 +132,7 @@ fn load_chunks<R: Read>(
 /// lists.
 pub fn restore_with<E: From<RaftError>>(
     config: &Config,
-    load: impl FnOnce(&Arc<dyn Backend>) -> Result<Loaded, E>,
+    load: impl FnOnce(&LayeredStore) -> Result<Loaded, E>,
 ) -> Result<Restored, E> {
     let cluster = match &config.join {
         Some(former) => former.clone(),
@@ -161,7 +161,7 @@ fn listed_cluster(config: &Config) -> Result<Joining, RaftError> {
 const STORE: u64 = FIRST_STORE + 1;
 
 /// Opens or creates the store of [`restore_with`], for a caller that fills it beforehand.
-pub fn open_store_to_restore(config: &Config) -> Result<Arc<dyn Backend>, RaftError> {
+pub fn open_store_to_restore(config: &Config) -> Result<LayeredStore, RaftError> {
     config.disk.create_dir(&config.data_dir)?;
     StoreFiles::of(config).open(STORE)
 }
@@ -170,7 +170,7 @@ pub fn open_store_to_restore(config: &Config) -> Result<Arc<dyn Backend>, RaftEr
 fn finish(
     config: &Config,
     cluster: Joining,
-    backend: Arc<dyn Backend>,
+    backend: LayeredStore,
     loaded: Loaded,
 ) -> Result<Restored, RaftError> {
     let disk = &config.disk;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use raft::eraftpb::Entry;
-use varve_engine::backend::Backend;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::disk::sim::{Fault, FaultOn};
 use varve_engine::disk::{OpenMode, SimDisk};
 use varve_engine::engines::memory::Memory;
+use varve_engine::layered::LayeredStore;
 use varve_engine::wal::{Group, WalConfig};
 
 use super::*;
@@ -25,7 +25,7 @@ fn config_on(disk: SimDisk) -> Config {
     let disk: Arc<dyn Disk> = Arc::new(disk);
     disk.create_dir(Path::new("/data/wal")).unwrap();
     let open = |_: &Path| {
-        let memory: Arc<dyn Backend> = Arc::new(Memory::new());
+        let memory = LayeredStore::from(Arc::new(Memory::new()));
         Ok(memory)
     };
     let mut config = Config::new("/data", disk, Arc::new(open));

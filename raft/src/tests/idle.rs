@@ -6,7 +6,6 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use varve_engine::backend::Backend;
 use varve_engine::disk::SimDisk;
 use varve_engine::engines::memory::Memory;
 use varve_engine::pipeline::{Next, Task};
@@ -35,7 +34,7 @@ struct Sleeper {
 
 impl Sleeper {
     fn start() -> Self {
-        let open = |_: &Path| Ok(Arc::new(Memory::new()) as Arc<dyn Backend>);
+        let open = |_: &Path| Ok(Arc::new(Memory::new()).into());
         let config = Config::new("/data", Arc::new(SimDisk::new()), Arc::new(open));
         let wakes = Arc::<AtomicU32>::default();
         let counted = Arc::clone(&wakes);

@@ -160,7 +160,7 @@ fn deletions_on_a_full_disk_leave_enough_reserved_space_for_a_compaction() {
         let disk = Arc::clone(&config.disk);
         config.open_store = Arc::new(move |path: &Path| {
             let options = btree::Options { map_bytes: 1 << 26 };
-            Ok(Arc::new(Btree::open(&*disk, path, options)?))
+            Ok(Arc::new(Btree::open(&*disk, path, options)?).into())
         });
     });
     let node = cluster.handle("n0");

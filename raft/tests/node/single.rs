@@ -297,7 +297,7 @@ fn a_failed_sync_stops_the_node_for_good() {
 #[test]
 fn a_node_on_the_in_memory_engine_rebuilds_its_store_from_the_whole_log_at_restart() {
     let mut cluster = Cluster::start(1, |config| {
-        config.open_store = Arc::new(|_| Ok(Arc::new(Memory::new())));
+        config.open_store = Arc::new(|_| Ok(Arc::new(Memory::new()).into()));
         config.snapshot_catchup_entries = 0;
     });
     let node = cluster.handle("n0");
@@ -333,7 +333,7 @@ fn startup_fails_if_the_store_has_applied_entries_that_the_log_lacks() {
 
 /// Selects the memory engine. It needs the whole log, so a full disk deletes no log segments.
 fn with_memory_engine(config: &mut Config) {
-    config.open_store = Arc::new(|_: &Path| Ok(Arc::new(Memory::new())));
+    config.open_store = Arc::new(|_: &Path| Ok(Arc::new(Memory::new()).into()));
 }
 
 #[test]
@@ -453,7 +453,7 @@ fn a_lost_store_is_rebuilt_from_the_log_with_the_quota_in_force_at_each_entry() 
             .exists(&member.config.data_dir.join("wal/summary"))
             .unwrap()
     );
-    member.config.open_store = Arc::new(|_: &Path| Ok(Arc::new(Memory::new())));
+    member.config.open_store = Arc::new(|_: &Path| Ok(Arc::new(Memory::new()).into()));
     cluster.boot("n0");
     assert_eq!(read(&cluster.handle("n0")).unwrap().revision(), 51);
 }

@@ -16,11 +16,12 @@ use std::sync::Arc;
 use crate::common::{put, read, wait};
 use flate2::read::GzDecoder;
 use tar::Archive;
-use varve_engine::backend::{self, Backend};
+use varve_engine::backend::{self};
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::engines::memory::Memory;
 use varve_engine::engines::registry;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{SnapshotFileReader, SnapshotSink, Store, View};
 use varve_raft::layout::{Layout, member_dir, upgrade_step};
 use varve_raft::{Config, InitialCluster, NoTransport, Node, load_snapshot, open_stopped, restore};
@@ -356,8 +357,8 @@ fn snapshot_chunks_of_earlier_releases_load_and_corrupt_chunks_are_rejected() {
     for release in &RELEASES {
         let mut file = Vec::new();
         release.file("snapshot").read_to_end(&mut file).unwrap();
-        let target: Arc<dyn Backend> = Arc::new(Memory::new());
-        let mut sink = SnapshotSink::new(Arc::clone(&target)).unwrap();
+        let target = LayeredStore::from(Arc::new(Memory::new()));
+        let mut sink = SnapshotSink::new(target.clone()).unwrap();
         let mut rest = &file[16..];
         while let Some((length, chunks)) = rest.split_first_chunk::<4>() {
             let (chunk, next) = chunks.split_at(u32::from_le_bytes(*length) as usize);

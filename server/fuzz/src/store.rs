@@ -5,13 +5,13 @@ use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
-use varve_engine::backend::{Applied, Backend, Compression, Direction, Result, TreeId};
+use varve_engine::backend::{Applied, Backend, Compression, Direction, Result, Scrub, TreeId};
 use varve_engine::btree::page::PAGE_BYTES;
 use varve_engine::btree::{Btree, Options};
-use varve_engine::compression::compressed::wrap;
 use varve_engine::compression::{Packer, Unpacker};
 use varve_engine::disk::{Disk, OpenMode, SimDisk};
 use varve_engine::engines::memory::Memory;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{BatchOptions, CompressedValues, Store};
 use varve_engine::wal::MAX_PAYLOAD_BYTES;
 use varve_engine::wal::record::{
@@ -110,7 +110,7 @@ pub(crate) fn value_segments(data: &[u8]) -> bool {
             (0..KEYS).map(|it| (vec![it], value_of(it)))
         )));
     }
-    store.scrub_step(u64::MAX);
+    store.scrub_step(&mut Vec::new(), u64::MAX);
     let is_intact = store.check().is_ok();
     if is_intact {
         read.expect("an intact store can be read");
@@ -208,10 +208,12 @@ fn object(version: u8) -> Vec<u8> {
 
 /// Returns a store in which the key `a` has an object at revision 2.
 fn store_with_object(has_deltas: bool) -> Store {
-    let mut backend: Arc<dyn Backend> = Arc::new(Memory::new());
-    if has_deltas {
-        backend = wrap(backend, Compression::Dense).expect("an engine");
-    }
+    let compression = if has_deltas {
+        Compression::Dense
+    } else {
+        Compression::None
+    };
+    let backend = LayeredStore::new(Arc::new(Memory::new()), compression).expect("an engine");
     let mut store = Store::open(backend).expect("a store");
     let mut batch = store.begin(BatchOptions::default()).expect("a batch");
     let put = batch.apply(&Command::Put(PutRequest::new(b"a", &object(0))));

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use varve_engine::mvcc::Limits;
 use varve_raft::{InitialCluster, NodeHandle};
 
+use super::storage::lock_in_memory;
 use crate::config::{ClusterState, Config, join};
 use crate::lifecycle::data_dir::DataDir;
 use crate::lifecycle::ports::Ports;
@@ -123,7 +124,7 @@ pub(super) fn raft_config(
     let mut open_store = storage.recording_opener(config.engine, compression, trace);
     if config.memory_mlock {
         let open = open_store;
-        open_store = Arc::new(move |path| open(path).inspect(|store| store.lock_in_memory()));
+        open_store = Arc::new(move |path| open(path).inspect(lock_in_memory));
     }
     let usual = varve_raft::Config::new(data_dir.path(), Arc::clone(&storage.disk), open_store);
     let most_bytes = replica_bytes(memory_bytes(), config.max_request_bytes as usize);

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use varve_engine::backend::{Compression, Options};
-use varve_engine::compression::compressed;
+use varve_engine::backend::{Compression, Options, StoreHint};
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::disk::unsynced::UnsyncedDisk;
 use varve_engine::disk::uring::UringDisk;
 use varve_engine::engines::registry;
+use varve_engine::layered::LayeredStore;
 use varve_engine::trace::{Recorder, TraceOptions};
 use varve_raft::StoreOpener;
 
@@ -70,7 +70,14 @@ impl Storage {
             if let Some(trace) = &trace {
                 store = RECORDER.record(store, trace);
             }
-            compressed::wrap(store, compression)
+            LayeredStore::new(store, compression)
         })
+    }
+}
+
+/// Implements `--memory-mlock`.
+pub(super) fn lock_in_memory(store: &LayeredStore) {
+    if !store.hint(StoreHint::LockInMemory) {
+        tracing::warn!("engine {} cannot lock its store in memory", store.name());
     }
 }

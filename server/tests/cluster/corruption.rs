@@ -1,13 +1,12 @@
 //! Members whose states differ are detected, named and no longer served.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::common::{self, Cluster, Member, get, put, wait_until};
-use varve_engine::backend::Backend;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::engines::registry;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{BatchOptions, LATEST, Store};
 use varve_types::PutRequest;
 
@@ -23,7 +22,7 @@ fn varvectl(endpoints: &[String], arguments: &[&str]) -> Result<String, String> 
 }
 
 /// Opens the store of a stopped member.
-fn open_store(data_dir: &Path) -> Arc<dyn Backend> {
+fn open_store(data_dir: &Path) -> LayeredStore {
     let store = std::fs::read_dir(data_dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
@@ -37,7 +36,7 @@ fn open_store(data_dir: &Path) -> Arc<dyn Backend> {
 /// Writes a key directly into a store, bypassing the log and the other members.
 fn edit(data_dir: &Path, key: &[u8], value: &[u8]) {
     let backend = open_store(data_dir);
-    let mut store = Store::open(Arc::clone(&backend)).unwrap();
+    let mut store = Store::open(backend.clone()).unwrap();
     let applied = store.view().applied();
     let mut txn = store.begin(BatchOptions::default()).unwrap();
     let put = PutRequest::new(key, value);

@@ -21,7 +21,7 @@ fn key_in(path: &str) -> Vec<u8> {
     let file = File::open(path).unwrap();
     let length = file.metadata().unwrap().len();
     let backend = Arc::new(Memory::new());
-    let mut sink = SnapshotSink::new(backend.clone()).unwrap();
+    let mut sink = SnapshotSink::new(backend.clone().into()).unwrap();
     let mut reader = SnapshotFileReader::new(file, length).unwrap();
     reader.chunks(|chunk| sink.push(chunk)).unwrap();
     sink.finish().unwrap();

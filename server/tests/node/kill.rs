@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use crate::common::{self, Cluster, all};
 use varve_client::{Answer, Client, ClientConfig, ClientError};
-use varve_engine::backend::{self, Backend};
+use varve_engine::backend::{self};
 use varve_engine::conformance::Random;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::engines::registry;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::Store;
 use varve_types::{
     CompactionRequest, Compare, CompareTarget, DeleteRangeRequest, PutRequest, RequestOp,
@@ -177,7 +178,7 @@ fn check(cluster: &Cluster, place: &str) {
     let options = backend::Options::default();
     let disk = PsyncDisk::new();
     let opened = registry::open_store("btree", &disk, &stores[0], &options);
-    let backend: Arc<dyn Backend> = opened.unwrap_or_else(|error| panic!("{place}: {error}"));
+    let backend: LayeredStore = opened.unwrap_or_else(|error| panic!("{place}: {error}"));
     let checked = backend.check();
     checked.unwrap_or_else(|error| panic!("{place}: {error}"));
     let checked = Store::open(backend).unwrap().view().check();

@@ -36,8 +36,9 @@ pub(crate) fn run(args: &ConformanceArgs) -> Result<bool> {
     let rule = "`cargo test` checks the engines in Rust; name a shared library, such as ./mine.so";
     require(!backend::names().contains(&&*args.engine), rule)?;
     let name = c_engines::load(&args.engine)?;
-    let open =
-        |path: &Path| registry::open_store(name, &PsyncDisk::new(), path, &Options::default());
+    let open = |path: &Path| {
+        registry::open_uncompressed(name, &PsyncDisk::new(), path, &Options::default())
+    };
     let traits = Traits {
         durable: true,
         max_key_bytes: library::MAX_KEY_BYTES,

@@ -13,8 +13,8 @@ use super::snapshot::root_of;
 use super::sweep;
 use crate::activity::Activity;
 use crate::backend::{
-    Applied, BackendError, Batch, Bounds, Direction, Entry, Headers, Keep, MAX_TREES, Peek,
-    PeekVisitor, Read, Result, Sums, TreeId, Unerased, Visitor,
+    Applied, BackendError, Batch, BatchHint, BatchUpkeep, Bounds, Direction, Entry, Headers, Keep,
+    MAX_TREES, Peek, PeekVisitor, Placement, Read, Result, Sums, TreeId, Unerased, Visitor,
 };
 use crate::btree::file::Claim;
 use crate::btree::page::{
@@ -350,19 +350,24 @@ impl Read for WriteBatch<'_> {
 }
 
 impl Batch for WriteBatch<'_> {
-    fn prefetch(&self, tree: TreeId, keys: &[&[u8]]) {
-        if let Ok(root) = root_of(&self.state.roots, tree) {
-            prefetch::leaves(&self.pages, root, keys);
+    fn hint(&mut self, hint: BatchHint<'_>) -> bool {
+        match hint {
+            BatchHint::Prefetch { tree, keys } => {
+                if let Ok(root) = root_of(&self.state.roots, tree) {
+                    prefetch::leaves(&self.pages, root, keys);
+                }
+            }
+            BatchHint::ReadAhead { tree, keys, whole } => {
+                if let Ok(root) = root_of(&self.state.roots, tree)
+                    && prefetch::read_ahead(&self.pages, root, keys, whole)
+                {
+                    Activity::ColdPages.note();
+                    self.pages.set_cold();
+                }
+            }
+            BatchHint::Headers(headers) => self.headers = Some(headers),
         }
-    }
-
-    fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool) {
-        if let Ok(root) = root_of(&self.state.roots, tree)
-            && prefetch::read_ahead(&self.pages, root, keys, whole)
-        {
-            Activity::ColdPages.note();
-            self.pages.set_cold();
-        }
+        true
     }
 
     fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
@@ -399,7 +404,7 @@ impl Batch for WriteBatch<'_> {
                 self.kept = kept;
                 return Ok(());
             }
-            Keeping::NearCopy => self.put_near(keep.tree, keep.key, &kept)?,
+            Keeping::NearCopy => self.put_placed(keep.tree, keep.key, &kept, Placement::Near)?,
             Keeping::Copy => self.put(keep.tree, keep.key, &kept)?,
             Keeping::DamagedCopy => {
                 let (head, old) = kept.split_at(keep.head.len());
@@ -410,26 +415,16 @@ impl Batch for WriteBatch<'_> {
         self.put(tree, key, value)
     }
 
-    fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
+    fn put_placed(&mut self, tree: TreeId, key: &[u8], value: &[u8], at: Placement) -> Result<()> {
+        if at == Placement::Apart {
+            return self.write(tree, |writer| writer.put_apart(key, value));
+        }
         let header = (self.headers.as_ref()).and_then(|it| it.header(tree, key, value));
         let needs_count = header.is_some_and(|it| it.plain_length.is_some());
         if key.len() + value.len() > MAX_NEAR_BYTES || needs_count {
             return self.put(tree, key, value);
         }
         self.write(tree, |writer| writer.put_inline(key, value))
-    }
-
-    fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        self.write(tree, |writer| writer.put_apart(key, value))
-    }
-
-    fn keep_headers(&mut self, headers: Arc<dyn Headers>) -> bool {
-        self.headers = Some(headers);
-        true
-    }
-
-    fn keeps_without_copy(&self, length: usize) -> bool {
-        length > self.store.inline_bytes
     }
 
     fn append(&mut self, tree: TreeId, entries: &[Entry<'_>]) -> Result<()> {
@@ -444,6 +439,26 @@ impl Batch for WriteBatch<'_> {
         self.write(tree, |writer| writer.delete_range(bounds))
     }
 
+    fn upkeep(&mut self) -> &mut dyn BatchUpkeep {
+        self
+    }
+
+    fn publish(mut self: Box<Self>, applied: Applied) -> Result<()> {
+        self.finish(applied)?;
+        match self.deferred.take() {
+            Some(DeferredStep::Upgrade(pass, end)) => {
+                self.vacuum.end_step(&mut self.store.space(), pass, end);
+            }
+            Some(DeferredStep::Sweep) => {
+                sweep::step(self.store, &mut self.vacuum, self.state.number)
+            }
+            None => {}
+        }
+        Ok(())
+    }
+}
+
+impl BatchUpkeep for WriteBatch<'_> {
     fn outdate_lost(&mut self) {
         self.state.has_outdated_leaves = true;
     }
@@ -490,20 +505,6 @@ impl Batch for WriteBatch<'_> {
         self.vacuum.end_step(&mut self.store.space(), pass, end);
         self.advance_vacuum();
         Ok(self.can_vacuum())
-    }
-
-    fn publish(mut self: Box<Self>, applied: Applied) -> Result<()> {
-        self.finish(applied)?;
-        match self.deferred.take() {
-            Some(DeferredStep::Upgrade(pass, end)) => {
-                self.vacuum.end_step(&mut self.store.space(), pass, end);
-            }
-            Some(DeferredStep::Sweep) => {
-                sweep::step(self.store, &mut self.vacuum, self.state.number)
-            }
-            None => {}
-        }
-        Ok(())
     }
 }
 

@@ -102,10 +102,6 @@ impl Snapshot for BtreeSnapshot {
         misses.is_worth_a_look() && self.tree(tree).is_ok_and(is_absent)
     }
 
-    fn note_damage(&self, what: &str) {
-        self.store.page_file().damage_log().note_unplaced(what);
-    }
-
     fn saved_bytes(&self) -> i64 {
         self.pin.saved_bytes.unwrap_or(0)
     }

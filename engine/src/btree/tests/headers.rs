@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::backend::{Applied, Backend, Header, Headers, TreeId};
+use crate::backend::{Applied, Backend, BatchHint, Header, Headers, TreeId};
 use crate::btree::{Btree, Options};
 use crate::disk::{Disk, OpenMode, SimDisk};
 
@@ -29,7 +29,7 @@ fn reads(rest: &[u8], plain_length: Option<u32>, damaged: &[u8]) -> (bool, bool)
     let store = Btree::open(&disk, path, Options::default()).unwrap();
     let value = [HEADER, rest].concat();
     let mut batch = store.begin().unwrap();
-    batch.keep_headers(Arc::new(FixedHeaders(plain_length)));
+    batch.hint(BatchHint::Headers(Arc::new(FixedHeaders(plain_length))));
     batch.put(TREE, b"key", &value).unwrap();
     batch.publish(Applied::default()).unwrap();
     let snapshot = store.snapshot().unwrap();

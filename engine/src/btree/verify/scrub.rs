@@ -43,8 +43,12 @@ type LastKey<'k> = &'k dyn Fn(TreeId) -> Option<Vec<u8>>;
 
 /// Continues the scrub pass until `budget` bytes are read or the pass is complete. `last_key`
 /// returns the largest key of a tree in the newest store state.
-pub(crate) fn step(store: &TreeStore, budget: u64, last_key: LastKey<'_>) -> ScrubStep {
-    let mut position = store.scrub();
+pub(crate) fn step(
+    store: &TreeStore,
+    position: &mut ScrubPosition,
+    budget: u64,
+    last_key: LastKey<'_>,
+) -> ScrubStep {
     if *position == ScrubPosition::Start {
         // If the checkpoint fails, the scrub pass covers the previous one. The next batch or
         // checkpoint reports the error.
@@ -60,7 +64,7 @@ pub(crate) fn step(store: &TreeStore, budget: u64, last_key: LastKey<'_>) -> Scr
         buffer: AlignedBuf::new(),
     };
     while walk.has_budget() {
-        let next = walk.part(std::mem::take(&mut *position));
+        let next = walk.part(std::mem::take(position));
         walk.step.is_finished = next == ScrubPosition::Start;
         *position = next;
         if walk.step.is_finished {

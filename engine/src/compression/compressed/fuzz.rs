@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use super::form::{self, Delta};
 use super::shared_bases::samples;
-use super::{Compression, MAX_PLAIN_BYTES, OWN_TREE, bases, ledger, wrap};
+use super::{Compression, MAX_PLAIN_BYTES, OWN_TREE, bases, ledger};
 use crate::backend::{Applied, Backend, Result, TreeId};
 use crate::compression::{delta, frame};
 use crate::engines::memory::Memory;
+use crate::layered::LayeredStore;
 
 const TREE: TreeId = TreeId(1);
 /// Number of values in the sample store. The first [`SHARED`] have shared bases.
@@ -108,7 +109,7 @@ pub fn read_values(data: &[u8]) -> bool {
         let mut batch = engine.begin()?;
         batch.put(tree, &key, bytes)?;
         batch.publish(Applied::default())?;
-        wrap(engine, Compression::Dense)?.snapshot()
+        LayeredStore::new(engine, Compression::Dense)?.snapshot()
     });
     let damaged = damaged.expect("a store");
     let mut is_valid = true;

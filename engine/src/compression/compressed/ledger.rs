@@ -76,6 +76,10 @@ impl Ledger {
         if self.is_lost {
             return Ok(());
         }
+        batch.put(OWN_TREE, KEY, &self.encode())
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
         let fields = [
             self.next_id,
             self.kept_bytes,
@@ -84,7 +88,7 @@ impl Ledger {
         ]
         .map(u64::to_le_bytes);
         let flag = &[1][..self.has_plain_sums.into()];
-        batch.put(OWN_TREE, KEY, &[fields.as_flattened(), flag].concat())
+        [fields.as_flattened(), flag].concat()
     }
 
     pub(super) fn base_bytes(&self) -> u64 {

@@ -3,7 +3,7 @@
 //! The layers above give and get plain values. So state hashes, the quota, snapshots and replies do not depend on
 //! the setting of a member. There are two methods:
 //!
-//! - *Deltas* ([`wrap_with_deltas`]). A new key's value is *packed*: compressed alone. Real values
+//! - *Deltas* ([`Compression::Delta`]). A new key's value is *packed*: compressed alone. Real values
 //!   resemble their former versions, so an update is stored as its difference from a *base*, which
 //!   is an earlier version of the same key. A read copies some byte ranges of a cached base. A base
 //!   is removed once no value needs it.
@@ -15,7 +15,8 @@
 //! | `bases` | the bytes of a base, and the cache |
 //! | `header` | the part of a stored value that stays in its leaf |
 //! | `sweep`, `ledger` | remove the bases that no value needs, and those of removed versions |
-//! | `read`, `write` | a snapshot and a batch behind this layer |
+//! | `store`, `read`, `write` | a store, a snapshot and a batch behind this layer |
+//! | `put` | the hints of a put |
 //! | `shared_bases` | reads the deltas of earlier releases |
 //!
 //! A store that was written without this layer is read unchanged: the revisioned store begins no
@@ -41,8 +42,10 @@ mod form;
 pub mod fuzz;
 mod header;
 mod ledger;
+mod put;
 mod read;
 mod shared_bases;
+mod store;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -51,21 +54,18 @@ mod write;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use crate::backend::names::BTREE;
 use crate::backend::{
-    Applied, Backend, BackendError, Batch, Bounds, CheckReport, CheckpointReason, Damage,
-    DamageLog, Direction, MAX_TREES, Read, Result, ScrubStep, Settings, Snapshot, Stats, Sums,
-    TreeId, Unerased, VacuumExtent, ValueStats,
+    Backend, BackendError, Bounds, DamageLog, Direction, MAX_TREES, Read, Result, Settings, Sums,
+    TreeId,
 };
-use crate::forward::forward;
-use crate::threads::{Mutex, lock};
-use crate::tuning::{BASE_CACHE_BYTES, MAX_ERASING_SWEEPS, SCRUB_BASE_CACHE_BYTES};
 use bases::BaseCache;
 use ledger::Ledger;
-use read::Compressed;
-use write::{CompressedBatch, Writer};
+pub use put::{Encoding, Put};
+pub(crate) use store::CompressedStore;
+pub(crate) use write::CompressedBatch;
 
 /// How a store compresses new values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -135,42 +135,6 @@ const TAG_KEY: &[u8] = b"compression tag";
 
 /// The random bytes with which each encoded value of one `Kv` begins.
 pub(crate) type Tag = [u8; 16];
-
-/// Puts compression in front of `backend`, if it is on now or was on before.
-///
-/// # Errors
-///
-/// Returns the engine's error if the store's compression marker cannot be read.
-pub fn wrap(backend: Arc<dyn Backend>, compression: Compression) -> Result<Arc<dyn Backend>> {
-    wrap_as(backend, compression, None)
-}
-
-/// Puts compression in front of `backend`, so that its [check](Backend::check) decodes all values.
-/// `has_revisions` is true for the store of a node or a `Db`, and false for that of a `Kv`.
-///
-/// # Errors
-///
-/// Returns the engine's error if the store's compression marker cannot be read.
-pub fn wrap_to_check(backend: Arc<dyn Backend>, has_revisions: bool) -> Result<Arc<dyn Backend>> {
-    match read_tag(&*backend)? {
-        None if !has_revisions => Ok(backend),
-        tag => wrap_as(backend, Compression::None, tag),
-    }
-}
-
-/// Puts compression in front of a revisioned store, or of a `Kv` that has `tag`.
-pub(crate) fn wrap_as(
-    inner: Arc<dyn Backend>,
-    compression: Compression,
-    tag: Option<Tag>,
-) -> Result<Arc<dyn Backend>> {
-    let engine = Engine::new(inner, compression, tag)?;
-    if !engine.is_marked.load(Ordering::SeqCst) && compression == Compression::None && tag.is_none()
-    {
-        return Ok(engine.inner);
-    }
-    Ok(Arc::new(engine))
-}
 
 /// Returns whether a store may have encoded values.
 fn is_marked(read: &(impl Read + ?Sized)) -> Result<bool> {
@@ -287,12 +251,12 @@ struct Layer {
     cache: BaseCache,
     counters: Counters,
     /// The invalid bases and deltas that were found. The storage engine logs its own damage.
-    damage: DamageLog,
-    /// The number of calls of [`Backend::suspect_damage`].
+    damage: Arc<DamageLog>,
+    /// The number of calls of [`CompressedStore::suspect_damage`].
     suspicions: AtomicU64,
 }
 
-/// The counts for [`ValueStats`] since the store was opened.
+/// The counts for [`ValueStats`](crate::backend::ValueStats) since the store was opened.
 #[derive(Default)]
 struct Counters {
     deltas: AtomicU64,
@@ -305,12 +269,12 @@ struct Counters {
 }
 
 impl Layer {
-    fn new(codec: Codec, cache_bytes: usize) -> Arc<Self> {
+    fn new(codec: Codec, cache_bytes: usize, damage: Arc<DamageLog>) -> Arc<Self> {
         Arc::new(Self {
             codec,
             cache: BaseCache::new(cache_bytes),
             counters: Counters::default(),
-            damage: DamageLog::default(),
+            damage,
             suspicions: AtomicU64::new(0),
         })
     }
@@ -319,220 +283,5 @@ impl Layer {
         if matches!(error, BackendError::Corrupt { .. }) {
             self.damage.note_unplaced(&error.to_string());
         }
-    }
-}
-
-/// The state of the sweeps of unused bases that is shared between the writer and other threads.
-#[derive(Default)]
-struct Sweeps {
-    /// Whether a new sweep is requested. A running sweep does not satisfy the request, because it
-    /// may miss recent deletions.
-    is_requested: bool,
-    /// Whether the requested sweep is to erase, and the engine's vacuum of all free space to follow it.
-    then_vacuum: bool,
-    is_running: bool,
-    /// Why the last sweep that erased has left a removed version.
-    unerased: Option<Unerased>,
-    /// The number of such sweeps since a vacuum was last requested.
-    rounds: u32,
-    /// Whether another one is to follow the engine's vacuum, which makes room for it.
-    awaits_round: bool,
-}
-
-impl Sweeps {
-    /// Notes the end of a sweep that erased.
-    fn end_round(&mut self, unerased: Option<Unerased>, has_rebased: bool) {
-        self.unerased = unerased;
-        self.rounds += 1;
-        self.awaits_round = unerased == Some(Unerased::NoRoom)
-            && (has_rebased || self.rounds == 1)
-            && self.rounds < MAX_ERASING_SWEEPS;
-        if let Some(reason) = unerased.filter(|_| !self.awaits_round) {
-            tracing::warn!("vacuum: {reason}");
-        }
-    }
-}
-
-/// An engine whose users see only plain values.
-struct Engine {
-    inner: Arc<dyn Backend>,
-    layer: Arc<Layer>,
-    /// Whether the store may have encoded values. Set before the first state with a ledger is
-    /// published.
-    is_marked: AtomicBool,
-    writer: Mutex<Writer>,
-    sweeps: Mutex<Sweeps>,
-}
-
-impl Engine {
-    fn new(inner: Arc<dyn Backend>, compression: Compression, tag: Option<Tag>) -> Result<Self> {
-        let codec = Codec { compression, tag };
-        Ok(Self {
-            is_marked: is_marked(&*inner.snapshot()?)?.into(),
-            inner,
-            layer: Layer::new(codec, BASE_CACHE_BYTES),
-            writer: Mutex::default(),
-            sweeps: Mutex::default(),
-        })
-    }
-
-    fn in_front_of<T>(&self, inner: T) -> Compressed<T> {
-        let layer = Arc::clone(&self.layer);
-        Compressed { inner, layer }
-    }
-
-    /// Returns a snapshot with an empty base cache, so that its reads fetch each base from the
-    /// engine and detect corruption.
-    fn uncached(&self) -> Result<Compressed<Arc<dyn Snapshot>>> {
-        Ok(Compressed {
-            inner: self.inner.scrub_snapshot()?,
-            layer: Layer::new(self.layer.codec, SCRUB_BASE_CACHE_BYTES),
-        })
-    }
-
-    /// Returns the ledger of the newest state, or the default if it is missing or unreadable. Other
-    /// calls report the read error.
-    fn ledger(&self) -> Ledger {
-        let ledger = self.inner.snapshot().and_then(|it| Ledger::load(&*it));
-        ledger.ok().flatten().unwrap_or_default()
-    }
-
-    /// Returns a count that rises with each finding of damage anywhere in the store.
-    fn findings(&self) -> u64 {
-        self.layer.suspicions.load(Ordering::Relaxed) + self.damage().places
-    }
-
-    fn wants_sweep(&self, is_idle: bool) -> bool {
-        let ledger = self.ledger();
-        let may_free = ledger.base_bytes().min(ledger.dropped_bytes) > 0;
-        let used_bytes = || self.inner.stats().used_bytes;
-        may_free && (self.inner.lacks_room() || sweep::is_due(&ledger, used_bytes(), is_idle))
-    }
-}
-
-impl Backend for Engine {
-    fn snapshot(&self) -> Result<Arc<dyn Snapshot>> {
-        let inner = self.inner.snapshot()?;
-        if !self.is_marked.load(Ordering::SeqCst) {
-            return Ok(inner);
-        }
-        Ok(Arc::new(self.in_front_of(inner)))
-    }
-
-    fn scrub_snapshot(&self) -> Result<Arc<dyn Snapshot>> {
-        Ok(Arc::new(self.uncached()?))
-    }
-
-    fn begin(&self) -> Result<Box<dyn Batch + '_>> {
-        Ok(Box::new(CompressedBatch::begin(self)?))
-    }
-
-    fn check(&self) -> Result<CheckReport> {
-        let mut report = self.inner.check();
-        if self.is_marked.load(Ordering::SeqCst) {
-            report = self.uncached()?.check_values().and(report);
-        }
-        if report.as_ref().is_err_and(BackendError::is_damage) {
-            self.suspect_damage();
-        }
-        report
-    }
-
-    fn damage(&self) -> Damage {
-        self.inner.damage().and(self.layer.damage.damage())
-    }
-
-    fn suspect_damage(&self) {
-        self.layer.suspicions.fetch_add(1, Ordering::Relaxed);
-        self.inner.suspect_damage();
-    }
-
-    fn keep_twice(&self, tree: TreeId) {
-        self.inner.keep_twice(tree);
-    }
-
-    fn list_keys(&self, tree: TreeId, visit: &mut crate::backend::ListVisitor<'_>) -> Result<()> {
-        self.inner.list_keys(tree, visit)
-    }
-
-    fn value_stats(&self) -> ValueStats {
-        let counters = &self.layer.counters;
-        let ledger = self.ledger();
-        let inner = self.inner.value_stats();
-        ValueStats {
-            unerased: lock(&self.sweeps).unerased.or(inner.unerased),
-            stores_deltas: self.layer.codec.compression.has_deltas(),
-            base_bytes: ledger.base_bytes(),
-            dead_base_bytes: ledger.base_bytes().min(ledger.dropped_bytes),
-            deltas: counters.deltas.load(Ordering::Relaxed),
-            composed_deltas: counters.composed_deltas.load(Ordering::Relaxed),
-            adopted_frames: counters.adopted_frames.load(Ordering::Relaxed),
-            promoted_values: counters.promoted_values.load(Ordering::Relaxed),
-            packed_values: counters.packed_values.load(Ordering::Relaxed),
-            rebased_values: counters.rebased_values.load(Ordering::Relaxed),
-            removed_bases: counters.removed_bases.load(Ordering::Relaxed),
-            ..inner
-        }
-    }
-
-    fn checkpoint_reason(&self, has_time: bool) -> Option<CheckpointReason> {
-        // The upkeep asks several times a second, also in a store without writes.
-        self.layer.cache.follow_memory();
-        self.inner.checkpoint_reason(has_time)
-    }
-
-    fn wants_vacuum(&self, idle: bool) -> bool {
-        self.inner.wants_vacuum(idle) || self.wants_sweep(idle)
-    }
-
-    fn start_vacuum(&self, extent: VacuumExtent) {
-        let (needs_sweep, starts_now) = match extent {
-            VacuumExtent::All if self.ledger().base_bytes() > 0 => (true, false),
-            VacuumExtent::Spare { idle } if self.wants_sweep(idle) => {
-                (true, self.inner.wants_vacuum(idle))
-            }
-            _ => (false, true),
-        };
-        if extent == VacuumExtent::All {
-            let mut sweeps = lock(&self.sweeps);
-            sweeps.unerased = None;
-            sweeps.rounds = 0;
-            sweeps.awaits_round = false;
-        }
-        if starts_now {
-            self.inner.start_vacuum(extent);
-        }
-        if needs_sweep {
-            let mut sweeps = lock(&self.sweeps);
-            sweeps.is_requested = true;
-            sweeps.then_vacuum |= extent == VacuumExtent::All;
-        }
-    }
-
-    fn vacuums(&self) -> bool {
-        let Sweeps {
-            is_requested,
-            is_running,
-            awaits_round,
-            ..
-        } = *lock(&self.sweeps);
-        is_requested || is_running || awaits_round || self.inner.vacuums()
-    }
-
-    forward! { inner:
-        fn name(&self) -> &'static str;
-        fn durable(&self) -> Applied;
-        fn hurry(&self);
-        fn lock_in_memory(&self);
-        fn expect_writes(&self, count: u64);
-        fn wants_checkpoint(&self, has_time: bool) -> bool;
-        fn checkpoint(&self) -> Result<Applied>;
-        fn lacks_room(&self) -> bool;
-        fn free_bytes(&self) -> u64;
-        fn truncate_step(&self, max_bytes: u64) -> Result<bool>;
-        fn stats(&self) -> Stats;
-        fn scrub_step(&self, budget_bytes: u64) -> ScrubStep;
-        fn scrub_position(&self) -> Vec<u8>;
-        fn resume_scrub(&self, position: &[u8]);
     }
 }

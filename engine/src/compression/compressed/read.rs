@@ -297,6 +297,7 @@ impl<T: Deref<Target: Read>> Compressed<T> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<T: Deref<Target: Read>> Read for Compressed<T> {
     fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
         let found = self.inner.get(tree, key)?;
@@ -369,6 +370,7 @@ impl<T: Deref<Target: Read>> Read for Compressed<T> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Snapshot for Compressed<Arc<dyn Snapshot>> {
     fn applied(&self) -> Applied {
         self.inner.applied()
@@ -385,10 +387,6 @@ impl Snapshot for Compressed<Arc<dyn Snapshot>> {
         };
         self.inner.may_wait(get)
             || self.inner.may_wait(None) && get.and_then(needs_cold_base) == Some(true)
-    }
-
-    fn note_damage(&self, what: &str) {
-        self.layer.damage.note_unplaced(what);
     }
 
     fn saved_bytes(&self) -> i64 {

@@ -25,7 +25,7 @@ use crate::backend::error::Poison;
 use crate::backend::held::HeldCount;
 use crate::backend::{
     ALL_KEYS, Applied, Backend, BackendError, Batch, Bounds, CheckReport, Direction, Read, Result,
-    Settings, Snapshot, Stats, TreeId, Visitor, break_if,
+    Scrub, Settings, Snapshot, Stats, TreeId, Visitor, break_if,
 };
 use crate::sync::lock;
 
@@ -358,16 +358,8 @@ impl<D: Database> Backend for Wrapped<D> {
         }
     }
 
-    fn scrub_snapshot(&self) -> Result<Arc<dyn Snapshot>> {
-        // Creating a view must not overlap with a write to the database.
-        let writer = lock(&self.writer);
-        let view = self.store.database.scrub_view();
-        drop(writer);
-        let state = match view {
-            Some(view) => Arc::new(State::of(&self.store, view)?),
-            None => self.newest(),
-        };
-        Ok(Arc::new(self.held.hold(state)))
+    fn scrub(&self) -> &dyn Scrub {
+        self
     }
 
     fn check(&self) -> Result<CheckReport> {
@@ -387,5 +379,19 @@ impl<D: Database> Backend for Wrapped<D> {
             pages: 0,
             entries: keys.entries,
         })
+    }
+}
+
+impl<D: Database> Scrub for Wrapped<D> {
+    fn scrub_snapshot(&self) -> Result<Option<Arc<dyn Snapshot>>> {
+        // Creating a view must not overlap with a write to the database.
+        let writer = lock(&self.writer);
+        let view = self.store.database.scrub_view();
+        drop(writer);
+        let state = match view {
+            Some(view) => Arc::new(State::of(&self.store, view)?),
+            None => self.newest(),
+        };
+        Ok(Some(Arc::new(self.held.hold(state))))
     }
 }

@@ -20,7 +20,8 @@ use varve_types::{
 };
 
 use super::{Guesses, LOST, unless_damaged};
-use crate::backend::{Backend, keys_around, successor};
+use crate::backend::successor;
+use crate::layered::{LayeredStore, keys_around};
 use crate::mvcc::entries::{decode, has_metadata, peek};
 use crate::mvcc::error::Result;
 use crate::mvcc::keys::Revision;
@@ -98,7 +99,7 @@ impl WriteTxn<'_> {
     ) -> Result<Reply> {
         let ends_lease = matches!(command, Command::LeaseRevoke(_) | Command::LeaseExpire(_));
         if is_replayed || ends_lease {
-            self.writer.batch.stored_mut().outdate_lost();
+            self.writer.batch.stored_mut().below().outdate_lost();
         }
         self.writer.passes_lost_leases = true;
         let before = self.revision();
@@ -135,7 +136,7 @@ impl WriteTxn<'_> {
 }
 
 struct Way<'w, 'b> {
-    backend: &'w dyn Backend,
+    backend: &'w LayeredStore,
     writer: &'w mut BatchWriter<'b>,
     guesses: &'w mut Guesses,
     /// Whether the next writes are known to have happened.

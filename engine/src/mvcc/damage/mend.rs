@@ -8,9 +8,9 @@ use varve_types::MAX_STORED_KEY_BYTES;
 
 use super::{LOST, unless_damaged};
 use crate::backend::{
-    ALL_KEYS, Backend, Direction, KeySpan, Listed, Read, TreeId, Upkeep, break_if, break_on_error,
-    first_key, lost_spans,
+    ALL_KEYS, Direction, KeySpan, Listed, Read, TreeId, break_if, break_on_error, first_key,
 };
+use crate::layered::{LayeredStore, Upkeep, lost_spans};
 use crate::mvcc::deletion::Survey;
 use crate::mvcc::entries::{
     decode, decode_change, has_all_metadata, has_fields, peek, peek_scan, revision_of, whole_unless,
@@ -35,7 +35,7 @@ impl Store {
     /// # Errors
     /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store), except for damage.
     pub fn mend(&mut self) -> Result<bool> {
-        let backend = &**self.backend();
+        let backend = self.backend();
         if backend.damage().places == self.mended_places {
             return Ok(false);
         }
@@ -78,7 +78,7 @@ impl Store {
 
     /// Marks the compacted changes that a compaction cannot read as lost. Returns whether there were any.
     fn forget_unreadable_changes(&mut self) -> Result<bool> {
-        let backend = &**self.backend();
+        let backend = self.backend();
         let stored = backend.snapshot()?;
         let last = Revision::last_of(self.view().compacted()).log_key();
         let mut unreadable = Vec::new();
@@ -106,13 +106,13 @@ impl Store {
     }
 }
 
-fn first_lost_span(backend: &dyn Backend, tree: TreeId) -> Result<Option<KeySpan>> {
+fn first_lost_span(backend: &LayeredStore, tree: TreeId) -> Result<Option<KeySpan>> {
     Ok(unless_damaged(lost_spans(backend, tree))?.and_then(|spans| spans.into_iter().next()))
 }
 
 /// Discards the damaged page of `span`, and puts the entries that take its place.
 fn replace_page(
-    backend: &dyn Backend,
+    backend: &LayeredStore,
     state: &MvccState,
     tree: TreeId,
     span: &KeySpan,
@@ -209,7 +209,7 @@ fn tombstones(read: &dyn Read, span: &KeySpan) -> Result<Entries> {
 }
 
 /// Derives the entries of LEASED in `span` from the readable records of LATEST.
-fn leased_keys(backend: &dyn Backend, read: &dyn Read, span: &KeySpan) -> Result<Entries> {
+fn leased_keys(backend: &LayeredStore, read: &dyn Read, span: &KeySpan) -> Result<Entries> {
     let mut entries = Entries::new();
     let mut add = |key: &[u8]| -> Result<()> {
         let Some(found) = peek(read, LATEST, key, has_fields)? else {

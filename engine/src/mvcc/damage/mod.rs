@@ -27,9 +27,11 @@ use super::entries::{decode, has_metadata, peek_scan, whole_unless};
 use super::error::{MvccError, Result};
 use super::hash::known_hash;
 use super::state::MvccState;
+use super::stored::StoredSnapshot;
 use super::view::View;
 use super::{LATEST, UNDO_LOG, long_keys};
-use crate::backend::{ALL_KEYS, Backend, Direction, TreeId};
+use crate::backend::{ALL_KEYS, Direction, TreeId};
+use crate::layered::LayeredStore;
 
 pub use self::detour::{Detour, Failures};
 pub(super) use self::guesses::Guesses;
@@ -59,12 +61,12 @@ pub(super) fn unless_damaged<T, E: Into<MvccError>>(
 
 /// Returns whether the page of the long keys is damaged, but had no live key: the other keys add up
 /// to the state hash. Reads all records if that page is damaged.
-pub(super) fn is_trie_vacant(backend: &dyn Backend, state: MvccState) -> Result<bool> {
+pub(super) fn is_trie_vacant(backend: &LayeredStore, state: MvccState) -> Result<bool> {
     let stored = backend.snapshot()?;
     if !long_keys::is_damaged(&*stored)? {
         return Ok(false);
     }
-    let view = View::new(stored, state);
+    let view = View::new(StoredSnapshot::bare(stored), state);
     let read = view.read();
     let mut hash = 0_u128;
     let scanned = peek_scan(

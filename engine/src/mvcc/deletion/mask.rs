@@ -14,21 +14,20 @@
 //! A store without pieces is read directly.
 
 use std::borrow::Cow;
-use std::ops::{Bound, ControlFlow, Deref, DerefMut};
-use std::sync::Arc;
+use std::ops::{Bound, ControlFlow, Deref};
 
 use super::PackedPeeks;
 use super::piece::{Flow, Order, PIECES, Piece, beyond, covering, parts};
 use crate::backend::{
-    self, Applied, BackendError, Batch, Bounds, Direction, Encoding, Keep, Peek, PeekVisitor, Read,
-    Snapshot, Sums, TreeId, Visitor, is_empty,
+    self, Applied, BackendError, Bounds, Direction, Peek, PeekVisitor, Read, Sums, TreeId, Visitor,
+    is_empty,
 };
-use crate::forward::forward;
 use crate::mvcc::entries::{peek_scan, scan};
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::keys::{LogKey, Revision, STATE};
 use crate::mvcc::lease::split_entry;
 use crate::mvcc::state::without_pieces;
+use crate::mvcc::stored::{SharedRead, StoredBatch};
 use crate::mvcc::{DEAD, LATEST, LEASED, META, UNDO_LOG};
 
 /// A snapshot or a batch, seen through the mask that hides the keys of deferred range deletions.
@@ -39,13 +38,13 @@ pub(in crate::mvcc) trait Stored {
     fn trees(&self) -> &dyn Read;
 }
 
-impl Stored for Arc<dyn Snapshot> {
+impl Stored for SharedRead {
     fn trees(&self) -> &dyn Read {
         &**self
     }
 }
 
-impl Stored for Box<dyn Batch + '_> {
+impl Stored for StoredBatch<'_> {
     fn trees(&self) -> &dyn Read {
         &**self
     }
@@ -370,6 +369,7 @@ fn sums_of(stored: &dyn Read, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> 
     Ok(sums)
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<S: Stored> Read for Mask<S> {
     fn get(&self, tree: TreeId, key: &[u8]) -> backend::Result<Option<Cow<'_, [u8]>>> {
         match value_of(self.0.trees(), tree, key, true).map_err(backend_error)? {
@@ -418,45 +418,15 @@ impl<S: Stored> Read for Mask<S> {
     }
 }
 
-impl Snapshot for Mask<Arc<dyn Snapshot>> {
-    forward! { 0:
-        fn applied(&self) -> Applied;
-        fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool;
-        fn note_damage(&self, what: &str);
-        fn saved_bytes(&self) -> i64;
-    }
-}
-
-/// Writes bypass the mask. `delete_range` is not forwarded: its default implementation scans
-/// through the mask, and so does not delete hidden entries.
-impl Batch for Mask<Box<dyn Batch + '_>> {
-    fn publish(self: Box<Self>, applied: Applied) -> backend::Result<()> {
-        self.0.publish(applied)
-    }
-
-    forward! { 0:
-        fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> backend::Result<()>;
-        fn delete(&mut self, tree: TreeId, key: &[u8]) -> backend::Result<bool>;
-        fn put_and_keep(&mut self, tree: TreeId, key: &[u8], value: &[u8], keep: Keep<'_>) -> backend::Result<()>;
-        fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> backend::Result<()>;
-        fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> backend::Result<()>;
-        fn put_encoded(&mut self, tree: TreeId, key: &[u8], value: &[u8], keep: Option<Keep<'_>>, encoding: Encoding<'_>) -> backend::Result<bool>;
-        fn keeps_without_copy(&self, length: usize) -> bool;
-        fn prefetch(&self, tree: TreeId, keys: &[&[u8]]);
-        fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool);
-        fn vacuum_step(&mut self) -> backend::Result<bool>;
-    }
-}
-
-/// The writer's batch. Its reads go through the mask as long as there may be deletion pieces (range
-/// tombstones).
+/// The writer's batch. It dereferences to its reads, which go through the mask as long as there may be
+/// deletion pieces (range tombstones). Writes bypass the mask.
 pub(in crate::mvcc) struct MaskedBatch<'b> {
-    mask: Mask<Box<dyn Batch + 'b>>,
+    mask: Mask<StoredBatch<'b>>,
     pub(in crate::mvcc) is_on: bool,
 }
 
 impl<'b> MaskedBatch<'b> {
-    pub(in crate::mvcc) fn new(batch: Box<dyn Batch + 'b>, is_on: bool) -> Self {
+    pub(in crate::mvcc) fn new(batch: StoredBatch<'b>, is_on: bool) -> Self {
         Self {
             mask: Mask(batch),
             is_on,
@@ -467,8 +437,45 @@ impl<'b> MaskedBatch<'b> {
         self.mask.0.trees()
     }
 
-    pub(in crate::mvcc) fn stored_mut(&mut self) -> &mut (dyn Batch + 'b) {
-        &mut *self.mask.0
+    pub(in crate::mvcc) fn keeps_without_copy(&self, length: usize) -> bool {
+        self.mask.0.keeps_without_copy(length)
+    }
+
+    pub(in crate::mvcc) fn stored_mut(&mut self) -> &mut StoredBatch<'b> {
+        &mut self.mask.0
+    }
+
+    pub(in crate::mvcc) fn put(
+        &mut self,
+        tree: TreeId,
+        key: &[u8],
+        value: &[u8],
+    ) -> backend::Result<()> {
+        self.mask.0.put(tree, key, value)
+    }
+
+    pub(in crate::mvcc) fn delete(&mut self, tree: TreeId, key: &[u8]) -> backend::Result<bool> {
+        self.mask.0.delete(tree, key)
+    }
+
+    /// Removes the entries within `bounds` that the mask does not hide. Returns their number.
+    pub(in crate::mvcc) fn delete_range(
+        &mut self,
+        tree: TreeId,
+        bounds: Bounds<'_>,
+    ) -> backend::Result<u64> {
+        if !self.is_on {
+            return self.mask.0.delete_range(tree, bounds);
+        }
+        let mut keys = Vec::new();
+        self.scan(tree, bounds, Direction::Forward, &mut |key, _| {
+            keys.push(key.to_vec());
+            ControlFlow::Continue(())
+        })?;
+        for key in &keys {
+            self.delete(tree, key)?;
+        }
+        Ok(keys.len() as u64)
     }
 
     pub(in crate::mvcc) fn publish(self, applied: Applied) -> backend::Result<()> {
@@ -477,23 +484,14 @@ impl<'b> MaskedBatch<'b> {
 }
 
 impl<'b> Deref for MaskedBatch<'b> {
-    type Target = dyn Batch + 'b;
+    type Target = dyn Read + 'b;
 
+    #[inline]
     fn deref(&self) -> &Self::Target {
         if self.is_on {
             &self.mask
         } else {
             &*self.mask.0
-        }
-    }
-}
-
-impl DerefMut for MaskedBatch<'_> {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        if self.is_on {
-            &mut self.mask
-        } else {
-            &mut *self.mask.0
         }
     }
 }

@@ -194,7 +194,10 @@ impl BatchWriter<'_> {
     /// Fails with a disk-full error unless entries of `bytes` bytes fit without using the space
     /// that is left for other commands.
     fn reserve(&mut self, bytes: usize) -> backend::Result<()> {
-        self.batch.stored_mut().reserve(2 * bytes + SPARE_BYTES)
+        self.batch
+            .stored_mut()
+            .below()
+            .reserve(2 * bytes + SPARE_BYTES)
     }
 
     /// Deletes the keys in the buffer, and passes them to `keep`. Returns the key to continue from,
@@ -257,7 +260,7 @@ impl BatchWriter<'_> {
         }
         self.batch.put(DEAD, key, record)?;
         let log_key = revision.log_key();
-        (deletion.undo()).put(&mut *self.batch, key, &log_key, change)?;
+        (deletion.undo()).put(self.batch.stored_mut(), key, &log_key, change)?;
         let logged = log_key.len() + change.len() + deletion.unread;
         self.count_change(logged, deletion.hash, deletion.usage);
         self.move_key(key, deletion.replaced.lease, 0)
@@ -267,7 +270,7 @@ impl BatchWriter<'_> {
     pub(super) fn defer(&mut self, from: &[u8], end: Option<&[u8]>, action: Action) -> Result<()> {
         let mut from = from.to_vec();
         let limits = self.limits;
-        self.batch.stored_mut().use_reserve();
+        self.batch.stored_mut().below().use_reserve();
         let mut is_full = false;
         // The last range tombstone, which is not stored yet, and the number of precomputed key
         // ranges (tallies) that it joins.

@@ -2,12 +2,14 @@
 
 use varve_types::Action;
 
-use crate::backend::{Batch, Keep, Peek};
+use crate::backend::{Keep, Peek};
+use crate::layered::Put;
 use crate::mvcc::entries::decode;
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::hash::known_hash;
 use crate::mvcc::keys::Revision;
 use crate::mvcc::record::{ChangeKind, LogEntry, NewVersion, VersionRecord};
+use crate::mvcc::stored::StoredBatch;
 use crate::mvcc::usage::Usage;
 use crate::mvcc::{LATEST, UNDO_LOG};
 
@@ -23,7 +25,7 @@ impl Undo {
     /// Puts the entry `change` of the deletion of `key`. The caller then removes `key` from LATEST.
     pub(super) fn put(
         self,
-        batch: &mut dyn Batch,
+        batch: &mut StoredBatch<'_>,
         key: &[u8],
         log_key: &[u8],
         change: &[u8],
@@ -35,9 +37,11 @@ impl Undo {
                 key: log_key,
                 head: &change[..change.len() - read],
             };
-            return Ok(batch.put_and_keep(LATEST, key, &[], keep)?);
+            batch.put_with(LATEST, key, &[], Put::Keeping(keep))?;
+        } else {
+            batch.put_with(UNDO_LOG, log_key, change, Put::NEAR)?;
         }
-        Ok(batch.put_near(UNDO_LOG, log_key, change)?)
+        Ok(())
     }
 }
 

@@ -11,11 +11,13 @@ use std::ops::{Bound, ControlFlow};
 use varve_types::Action;
 
 use super::one_key::Deletion;
-use crate::backend::{Batch, Bounds, Direction, Peek, Read, TreeId, is_empty};
+use crate::backend::{Bounds, Direction, Peek, Read, TreeId, is_empty};
+use crate::layered::Put;
 use crate::mvcc::LATEST;
 use crate::mvcc::entries::{has_metadata, peek_scan, scan, whole_unless};
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::keys::Revision;
+use crate::mvcc::stored::StoredBatch;
 use crate::mvcc::usage::Usage;
 use crate::varint;
 
@@ -115,15 +117,15 @@ impl Piece {
         bounds == (Bound::Included(&*first), Bound::Excluded(&*until))
     }
 
-    pub(super) fn store(&self, batch: &mut dyn Batch) -> Result<()> {
+    pub(super) fn store(&self, batch: &mut StoredBatch<'_>) -> Result<()> {
         let value = self.encode();
         for order in [Order::Key, Order::Revision] {
-            batch.put_near(PIECES, &order.entry(&self.span(order).1), &value)?;
+            batch.put_with(PIECES, &order.entry(&self.span(order).1), &value, Put::NEAR)?;
         }
         Ok(())
     }
 
-    pub(super) fn remove(&self, batch: &mut dyn Batch) -> Result<()> {
+    pub(super) fn remove(&self, batch: &mut StoredBatch<'_>) -> Result<()> {
         for order in [Order::Key, Order::Revision] {
             batch.delete(PIECES, &order.entry(&self.span(order).1))?;
         }

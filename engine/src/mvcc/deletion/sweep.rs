@@ -6,12 +6,14 @@ use std::ops::{Bound, ControlFlow};
 use super::limits::PIECE_BYTES;
 use super::one_key::Undo;
 use super::piece::{self, Order, Piece};
-use crate::backend::{Batch, Direction, Peek, Read, successor};
+use crate::backend::{Direction, Peek, Read, successor};
+use crate::layered::Put;
 use crate::mvcc::budget::StepBudget;
 use crate::mvcc::entries::peek_scan;
 use crate::mvcc::error::Result;
 use crate::mvcc::keys::{LogKey, Revision};
 use crate::mvcc::lease::leased_key;
+use crate::mvcc::stored::StoredBatch;
 use crate::mvcc::write::BatchWriter;
 use crate::mvcc::{DEAD, LATEST, LEASED, UNDO_LOG};
 
@@ -146,10 +148,13 @@ struct Change {
 }
 
 impl Change {
-    fn write(&self, batch: &mut dyn Batch) -> Result<()> {
+    fn write(&self, batch: &mut StoredBatch<'_>) -> Result<()> {
         match &self.record {
             Some((key, undo)) => undo.put(batch, key, &self.log_key, &self.entry),
-            None => Ok(batch.put_near(UNDO_LOG, &self.log_key, &self.entry)?),
+            None => {
+                batch.put_with(UNDO_LOG, &self.log_key, &self.entry, Put::NEAR)?;
+                Ok(())
+            }
         }
     }
 }
@@ -218,7 +223,7 @@ impl<'p> Rows<'p> {
         Ok(rows)
     }
 
-    fn write(self, batch: &mut dyn Batch) -> Result<()> {
+    fn write(self, batch: &mut StoredBatch<'_>) -> Result<()> {
         for (key, tombstone) in &self.tombstones {
             batch.put(DEAD, key, tombstone)?;
         }

@@ -9,8 +9,8 @@ use super::file::{FORMAT, HEADER_BYTES, LENGTH_BYTES, header_of};
 use super::{
     CRC_BYTES, IncrementSink, SnapshotFileReader, SnapshotFileWriter, SnapshotSink, SnapshotSource,
 };
-use crate::backend::Backend;
 use crate::engines::memory::Memory;
+use crate::layered::LayeredStore;
 use crate::mvcc::{BatchOptions, MvccError, Store};
 
 /// Length in bytes of the checksum and the sequence number that begin a snapshot chunk.
@@ -24,8 +24,8 @@ const CHUNK_HEADER_BYTES: usize = CRC_BYTES + 8;
 pub fn read_snapshot(data: &[u8]) -> bool {
     let open = || SnapshotFileReader::new(data, data.len() as u64);
     let verified = open().and_then(SnapshotFileReader::verify);
-    let target: Arc<dyn Backend> = Arc::new(Memory::new());
-    let Ok(mut sink) = SnapshotSink::new(Arc::clone(&target)) else {
+    let target = LayeredStore::from(Arc::new(Memory::new()));
+    let Ok(mut sink) = SnapshotSink::new(target.clone()) else {
         return false;
     };
     let loaded = open()
@@ -86,7 +86,7 @@ pub fn repair(data: &[u8]) -> Vec<u8> {
 /// If it loads but does not verify.
 pub fn read_increment(data: &[u8]) -> bool {
     let open = || SnapshotFileReader::new(data, data.len() as u64);
-    let base = Arc::clone(store_after(SEED_WRITES).backend());
+    let base = store_after(SEED_WRITES).backend().clone();
     let mut sink = IncrementSink::new(base).expect("memory does not fail");
     let loaded = open()
         .and_then(|mut reader| reader.chunks(|chunk| sink.push(chunk)))

@@ -23,7 +23,8 @@ use varve_types::{
 };
 
 use super::{SnapshotCheck, SnapshotInfo, SnapshotSource, put_entry, refused};
-use crate::backend::{Backend, TreeId};
+use crate::backend::TreeId;
+use crate::layered::LayeredStore;
 use crate::mvcc::compaction::compact;
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::keys::{RESERVED, Revision};
@@ -240,7 +241,7 @@ impl IncrementSink {
     ///
     /// # Errors
     /// Returns the errors of [`Store::open`].
-    pub fn new(backend: Arc<dyn Backend>) -> Result<Self> {
+    pub fn new(backend: LayeredStore) -> Result<Self> {
         let store = Store::open(backend)?;
         Ok(Self {
             older: SnapshotSource::new(store.view()).info(),
@@ -394,10 +395,10 @@ impl BatchWriter<'_> {
             }
             TIMES => {
                 let mark = TimeMark::decode(key, value)?;
-                return copy_mark(&mut state.dating, &mut *self.batch, mark);
+                return copy_mark(&mut state.dating, self.batch.stored_mut(), mark);
             }
             META if key.starts_with(RESERVED) => return Ok(()),
-            META => return crate::mvcc::entries::put_meta(&mut *self.batch, key, value),
+            META => return crate::mvcc::entries::put_meta(self.batch.stored_mut(), key, value),
             _ => return Err(refused(format!("an entry of tree {}", tree.0))),
         }
         Ok(self.batch.put(tree, key, value)?)

@@ -24,10 +24,12 @@ use super::damage::check_not_lost;
 use super::entries::scan;
 use super::error::{MvccError, Result};
 use super::keys::LOADING;
+use super::stored::{StoredBatch, StoredSnapshot};
 use super::upgrade::StreamUpgrade;
 use super::view::View;
 use super::{DEAD, LATEST, LEASED, LEASES, META, TIMES, UNDO_LOG};
-use crate::backend::{ALL_KEYS, Applied, Backend, Direction, Entry, TreeId, first_key};
+use crate::backend::{ALL_KEYS, Applied, Direction, Entry, TreeId, first_key};
+use crate::layered::LayeredStore;
 use crate::mutations::{Mutation, is_on};
 use crate::varint;
 
@@ -283,7 +285,7 @@ fn place(tree: u8) -> usize {
 
 /// Loads chunks into an empty backend.
 pub struct SnapshotSink {
-    backend: Arc<dyn Backend>,
+    backend: LayeredStore,
     check: SnapshotCheck,
     upgrade: StreamUpgrade,
     /// An opaque id that the caller gave the snapshot. It is saved with the load's progress, and returned
@@ -296,7 +298,7 @@ impl SnapshotSink {
     ///
     /// # Errors
     /// `Snapshot` if `backend` is not empty, and `Backend` if it fails.
-    pub fn new(backend: Arc<dyn Backend>) -> Result<Self> {
+    pub fn new(backend: LayeredStore) -> Result<Self> {
         Self::labelled(backend, &[])
     }
 
@@ -305,8 +307,8 @@ impl SnapshotSink {
     ///
     /// # Errors
     /// `Snapshot` if `backend` is not empty, and `Backend` if it fails.
-    pub fn labelled(backend: Arc<dyn Backend>, label: &[u8]) -> Result<Self> {
-        let snapshot = super::long_keys::snapshot(&*backend)?;
+    pub fn labelled(backend: LayeredStore, label: &[u8]) -> Result<Self> {
+        let snapshot = StoredSnapshot::newest(&backend)?;
         for tree in ORDER {
             let sums = snapshot.sums(tree, ALL_KEYS)?;
             if sums.entries > 0 {
@@ -328,7 +330,7 @@ impl SnapshotSink {
     ///
     /// # Errors
     /// `Snapshot` if the stored progress is invalid, and `Backend` if the engine fails.
-    pub fn resume(backend: Arc<dyn Backend>) -> Result<Option<(Self, Vec<u8>)>> {
+    pub fn resume(backend: LayeredStore) -> Result<Option<(Self, Vec<u8>)>> {
         let progress = match backend.snapshot()?.get(META, LOADING)? {
             Some(bytes) if !bytes.is_empty() => SnapshotCheck::decode(&bytes)?,
             _ => return Ok(None),
@@ -358,7 +360,7 @@ impl SnapshotSink {
         let mut check = self.check.clone();
         let mut upgrade = self.upgrade.clone();
         let chunk = upgrade.chunk(chunk)?;
-        let mut batch = super::long_keys::begin(&*self.backend)?;
+        let mut batch = StoredBatch::begin(&self.backend)?;
         // The stream is sorted, so all entries of a tree in the chunk are appended at
         // once.
         let mut parts: Vec<(TreeId, Vec<Entry<'_>>)> = Vec::new();
@@ -373,7 +375,7 @@ impl SnapshotSink {
         for (tree, entries) in &parts {
             match *tree {
                 META => (entries.iter()).try_for_each(|(name, record)| {
-                    super::entries::put_meta(&mut *batch, name, record)
+                    super::entries::put_meta(&mut batch, name, record)
                 })?,
                 tree => batch.append(tree, entries)?,
             }
@@ -406,7 +408,7 @@ impl SnapshotSink {
     /// `Snapshot` if chunks are missing or the result differs, and `Backend` if the engine fails.
     pub fn finish(self) -> Result<SnapshotInfo> {
         let info = self.check.finish()?;
-        let mut batch = super::long_keys::begin(&*self.backend)?;
+        let mut batch = StoredBatch::begin(&self.backend)?;
         for (tree, count) in ORDER.into_iter().zip(self.check.counts) {
             let own = u64::from(tree == META);
             let sums = batch.sums(tree, ALL_KEYS)?;

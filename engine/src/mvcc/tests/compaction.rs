@@ -8,7 +8,8 @@ use varve_types::{ApiError, Command, DeleteRangeRequest};
 use super::super::{BatchOptions, DEAD, UNDO_LOG};
 use super::engines::Engine;
 use super::{ALL, Bench, put};
-use crate::backend::{TreeId, Upkeep};
+use crate::backend::TreeId;
+use crate::layered::Upkeep;
 
 fn entries(bench: &Bench, tree: TreeId) -> u64 {
     let snapshot = bench.store.backend().snapshot().unwrap();

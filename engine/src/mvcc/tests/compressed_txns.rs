@@ -7,9 +7,10 @@ use proptest::prelude::*;
 use varve_types::{Compare, CompareResult, CompareTarget, RequestOp, opcode};
 
 use super::*;
-use crate::compression::compressed::{self, Compression};
+use crate::compression::compressed::Compression;
 use crate::disk::sim::Rng;
 use crate::engines::memory::Memory;
+use crate::layered::LayeredStore;
 use crate::mvcc::hash::value_hash;
 use crate::mvcc::{CompressedValues, LATEST, Published};
 
@@ -63,14 +64,14 @@ impl Bench {
     }
 
     fn with_object_on(engine: Arc<dyn Backend>) -> (Self, Arc<dyn Backend>) {
-        let mut bench = Self::on(Arc::clone(&engine));
+        let mut bench = Self::on(engine.clone());
         let value = object(0, 0);
         bench.put_with(PutRequest::new(b"a", &value)).unwrap();
         (bench, engine)
     }
 
     fn with_deltas(engine: &Arc<dyn Backend>) -> Self {
-        Self::on(compressed::wrap(Arc::clone(engine), Compression::Delta).unwrap())
+        Self::on(LayeredStore::new(engine.clone(), Compression::Delta).unwrap())
     }
 
     fn compress(&self, txn: &TxnRequest<'_>) -> Option<Vec<u8>> {
@@ -119,7 +120,7 @@ impl Bench {
 
 /// Changes the byte at `offset` of the stored form of `a`. In a shorter one, changes the length of the
 /// delta's last copy.
-fn decay(engine: &dyn Backend, offset: usize) {
+fn decay(engine: &Arc<dyn Backend>, offset: usize) {
     let applied = engine.snapshot().unwrap().applied();
     let mut batch = engine.begin().unwrap();
     let mut record = batch.get(LATEST, b"a").unwrap().unwrap().into_owned();
@@ -221,7 +222,7 @@ fn a_damaged_former_version_gives_no_delta_and_no_wrong_value() {
             let txn = update(b"a", bench.revision(), &value);
             let body = bench.compress(&txn).unwrap();
             drop(bench);
-            decay(&*engine, offset);
+            decay(&engine, offset);
             let mut bench = ManuallyDrop::new(Bench::with_deltas(&engine));
             assert_eq!(bench.compress(&txn), None);
             let applied = bench.run_body(&body, Load { is_busy, ..BUSY });
@@ -246,7 +247,7 @@ fn a_delta_from_a_damaged_version_costs_only_its_key_and_the_member_stays_in_ste
                 }
                 (ManuallyDrop::new(bench), engine)
             });
-            decay(&*engine, 1500);
+            decay(&engine, 1500);
             let mut damaged = ManuallyDrop::new(Bench::with_deltas(&engine));
             let load = Load { is_watched, ..BUSY };
             for version in 2..4 {
@@ -357,10 +358,10 @@ fn the_declared_length_and_the_quota_count_plain_bytes() {
 fn all_kinds() -> [Bench; 4] {
     let engine = || Engine::new(crate::btree::NAME).backend();
     [
-        Ok(engine()),
-        compressed::wrap(engine(), Compression::Lz4),
-        compressed::wrap(engine(), Compression::Dense),
-        compressed::wrap(engine(), Compression::Delta),
+        Ok(engine().into()),
+        LayeredStore::new(engine(), Compression::Lz4),
+        LayeredStore::new(engine(), Compression::Dense),
+        LayeredStore::new(engine(), Compression::Delta),
     ]
     .map(|backend| Bench::on(backend.unwrap()))
 }

@@ -14,9 +14,10 @@ use varve_types::{
 
 use super::engines::Engine;
 use super::{Bench, all, copy, put};
-use crate::backend::{self, Applied, Bounds, Direction, Read, Snapshot, TreeId, Upkeep, Visitor};
+use crate::backend::{self, Applied, Bounds, Direction, Read, Snapshot, TreeId, Visitor};
 use crate::conformance::Random;
 use crate::engines::memory;
+use crate::layered::Upkeep;
 use crate::mvcc::deletion::KEYS_READ;
 use crate::mvcc::deletion::{DeletionLimits, announcement};
 use crate::mvcc::error::MvccError;
@@ -25,6 +26,7 @@ use crate::mvcc::keys::STATE;
 use crate::mvcc::options::BatchOptions;
 use crate::mvcc::snapshot::ORDER;
 use crate::mvcc::state::MvccState;
+use crate::mvcc::stored::StoredSnapshot;
 use crate::mvcc::view::View;
 use crate::mvcc::{DEAD, LATEST, META, UNDO_LOG};
 
@@ -226,7 +228,7 @@ fn compare(mut engine: Engine, seed: u64) -> usize {
         assert_same_trees(plain.view().read(), late.view().read(), random);
     }
     let copied = Engine::new(memory::NAME).backend();
-    copy(late.view(), copied.clone(), 700).unwrap();
+    copy(late.view(), copied.clone().into(), 700).unwrap();
     assert_same_trees(plain.view().read(), &*copied.snapshot().unwrap(), random);
     while has_pieces(&late) {
         sweep(&mut late);
@@ -353,7 +355,7 @@ fn reading_the_revision_before_a_deferred_deletion_takes_few_lookups_per_key() {
     let stored = bench.store.backend().snapshot().unwrap();
     let reads = Arc::default();
     let counting = Arc::new(Counting(stored, Arc::clone(&reads)));
-    let view = View::new(counting, *bench.view().state());
+    let view = View::new(StoredSnapshot::bare(counting), *bench.view().state());
     let found = view.range(&RangeRequest { revision, ..all() }).unwrap();
     assert_eq!(found.kvs.len() as u64, MANY);
     assert!(reads.swap(0, Ordering::Relaxed) < 5 * MANY);

@@ -9,11 +9,12 @@ use varve_types::{
 };
 
 use super::*;
-use crate::backend::{Upkeep, VacuumExtent};
+use crate::backend::VacuumExtent;
 use crate::btree::{Btree, Options};
-use crate::compression::compressed::{self, Compression};
+use crate::compression::compressed::Compression;
 use crate::disk::sim::Rng;
 use crate::disk::{Disk, OpenMode, SimDisk};
+use crate::layered::{LayeredStore, Upkeep};
 use crate::mvcc::{DeletionLimits, LATEST, LiveEvents, MvccError, UNDO_LOG};
 
 const KEYS: u64 = 40;
@@ -51,13 +52,13 @@ fn own_part(number: u64, version: u64) -> Vec<u8> {
     Vec::from_iter((0..200).map(|_| rng.below(256) as u8))
 }
 
-fn engine(disk: &SimDisk, has_deltas: bool) -> Arc<dyn Backend> {
+fn engine(disk: &SimDisk, has_deltas: bool) -> LayeredStore {
     let tree = Btree::open(disk, path(), Options { map_bytes: 1 << 28 });
     let tree = Arc::new(tree.unwrap());
     if has_deltas {
-        return compressed::wrap(tree, Compression::Dense).unwrap();
+        return LayeredStore::new(tree, Compression::Dense).unwrap();
     }
-    tree
+    tree.into()
 }
 
 /// Returns a reopened store with two versions of each key, in which a byte of each value is damaged.
@@ -276,7 +277,7 @@ fn a_long_record_of_another_layer_survives_damage_to_the_values_around_it() {
     txn.publish(Applied { term: 1, index: 1 }).unwrap();
     let disk = SimDisk::new();
     let target = engine(&disk, true);
-    copy(store.view(), Arc::clone(&target), 100_000).unwrap();
+    copy(store.view(), target.clone(), 100_000).unwrap();
     target.checkpoint().unwrap();
     drop(target);
     corrupt(&disk, [value]);
@@ -349,7 +350,7 @@ fn a_snapshot_gives_a_store_of_about_the_size_of_its_source() {
     }
     source.delete_with(DeleteRangeRequest::new(b"k", &key(KEYS / 4)));
     let target = engine(&SimDisk::new(), true);
-    copy(source.view(), Arc::clone(&target), 100_000).unwrap();
+    copy(source.view(), target.clone(), 100_000).unwrap();
     let [before, after] = [&source, &Bench::on(target)].map(|it| it.view().stored_bytes().unwrap());
     // The newest version of a key is loaded first, and so without a base.
     assert!(after < 2 * before, "{before}, {after}");
@@ -416,8 +417,8 @@ fn a_history_stays_short_when_a_vacuum_removes_its_first_version_whatever_the_se
         (common_part(900), Compression::None),
         (text(1, 900), Compression::Dense),
     ] {
-        let tree = engine(&SimDisk::new(), false);
-        let mut bench = Bench::on(compressed::wrap(Arc::clone(&tree), Compression::Dense).unwrap());
+        let tree = engine(&SimDisk::new(), false).into_engine();
+        let mut bench = Bench::on(LayeredStore::new(tree.clone(), Compression::Dense).unwrap());
         for version in 0..100 {
             value[500] = version;
             bench.put_with(PutRequest::new(b"key", &value)).unwrap();
@@ -426,7 +427,7 @@ fn a_history_stays_short_when_a_vacuum_removes_its_first_version_whatever_the_se
         finish_upkeep(&mut bench.store);
         let before = bench.view().stored_bytes().unwrap();
         drop(bench);
-        let mut bench = Bench::on(compressed::wrap(tree, compression).unwrap());
+        let mut bench = Bench::on(LayeredStore::new(tree, compression).unwrap());
         vacuum(&mut bench.store);
         assert!(bench.store.backend().value_stats().rebased_values > 90);
         let after = bench.view().stored_bytes().unwrap();

@@ -39,7 +39,7 @@ impl Engine {
     }
 
     pub(super) fn backend(&self) -> Arc<dyn Backend> {
-        Arc::clone(&self.backend)
+        self.backend.clone()
     }
 
     /// Makes a checkpoint, and reopens the store from its disk if it has one.

@@ -16,9 +16,10 @@ use super::commands::{Step, steps};
 use super::engines::Engine;
 use super::snapshot_files::mutated;
 use super::{Bench, put};
-use crate::backend::{Backend, Direction, TreeId};
+use crate::backend::{Direction, TreeId};
 use crate::conformance::Random;
 use crate::engines::memory::Memory;
+use crate::layered::LayeredStore;
 
 fn reader(file: &[u8]) -> SnapshotFileReader<Cursor<&[u8]>> {
     SnapshotFileReader::new(Cursor::new(file), file.len() as u64).unwrap()
@@ -50,14 +51,14 @@ fn since(bench: &Bench, older: &[u8]) -> Vec<u8> {
 }
 
 fn restore(
-    backend: Arc<dyn Backend>,
+    backend: LayeredStore,
     files: &[impl AsRef<[u8]>],
 ) -> Result<Bench, Box<dyn std::error::Error>> {
-    let mut sink = SnapshotSink::new(Arc::clone(&backend))?;
+    let mut sink = SnapshotSink::new(backend.clone())?;
     reader(files[0].as_ref()).chunks(|chunk| sink.push(chunk))?;
     sink.finish()?;
     for file in &files[1..] {
-        let mut sink = IncrementSink::new(Arc::clone(&backend))?;
+        let mut sink = IncrementSink::new(backend.clone())?;
         reader(file.as_ref()).chunks(|chunk| sink.push(chunk))?;
         sink.finish()?;
     }
@@ -129,9 +130,9 @@ proptest! {
         for time in (10..steps.len() as i64).step_by(7) {
             let revision = reader(&file).revision_at(time).unwrap();
             prop_assert_eq!(Some(revision), source.revision_at(time).unwrap());
-            let backend: Arc<dyn Backend> = Arc::new(Memory::new());
-            restore(Arc::clone(&backend), &[&base]).unwrap();
-            let mut sink = IncrementSink::new(Arc::clone(&backend)).unwrap().until(revision);
+            let backend = LayeredStore::from(Arc::new(Memory::new()));
+            restore(backend.clone(), &[&base]).unwrap();
+            let mut sink = IncrementSink::new(backend.clone()).unwrap().until(revision);
             reader(&file).chunks(|chunk| sink.push(chunk)).unwrap();
             let info = sink.finish().unwrap();
             prop_assert_eq!((info.revision, info.hash), (revision, source.hash_at(revision).unwrap()));
@@ -181,9 +182,9 @@ proptest! {
                 }
             }
         }
-        let expected = restore(Arc::new(Memory::new()), &[full(&members[0])]).unwrap();
+        let expected = restore(Arc::new(Memory::new()).into(), &[full(&members[0])]).unwrap();
         for engine in Engine::all() {
-            let restored = restore(engine.backend(), &chain).unwrap();
+            let restored = restore(engine.backend().into(), &chain).unwrap();
             assert_same(&restored, &expected);
             let restored = restored.view();
             let expected = expected.view();
@@ -220,7 +221,7 @@ fn the_size_of_an_incremental_snapshot_is_proportional_to_its_changes() {
     };
     reader(&deletion).chunks(measure).unwrap();
     assert!(longest <= 4000, "{longest}");
-    let restored = restore(Arc::new(Memory::new()), &[base, puts, deletion]).unwrap();
+    let restored = restore(Arc::new(Memory::new()).into(), &[base, puts, deletion]).unwrap();
     assert_eq!(restored.events_from(2, true), bench.events_from(2, true));
 }
 
@@ -234,7 +235,7 @@ fn saving_an_incremental_snapshot_fails_if_its_base_is_foreign_compacted_or_ahea
     assert_eq!(refusal(&other, &older), Some(ApiError::FutureRevision));
     other.put("a", "other");
     assert_eq!(refusal(&other, &older), Some(ApiError::ClusterIdMismatch));
-    let lagging = restore(Arc::new(Memory::new()), &[&older]).unwrap();
+    let lagging = restore(Arc::new(Memory::new()).into(), &[&older]).unwrap();
     bench.done(&Command::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 9 }));
     let leased = since(&bench, &older);
     assert_eq!(refusal(&lagging, &leased), Some(ApiError::FutureRevision));
@@ -267,7 +268,9 @@ fn an_invalid_chain_of_incremental_snapshots_is_rejected() {
         (&[&base, &first, &leased, &idle], "older than the file"),
         (&[&foreign, &first], "different clusters or restores"),
     ] {
-        let error = restore(Arc::new(Memory::new()), chain).err().unwrap();
+        let error = restore(Arc::new(Memory::new()).into(), chain)
+            .err()
+            .unwrap();
         let text = error.to_string();
         assert!(text.contains(says) && !text.contains("damaged"), "{text}");
     }
@@ -315,7 +318,7 @@ fn an_incremental_snapshot_encodes_to_its_golden_bytes() {
     let file = since(&bench, &base);
     let hex: String = file.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, GOLDEN.concat());
-    let restored = restore(Arc::new(Memory::new()), &[base, file]).unwrap();
+    let restored = restore(Arc::new(Memory::new()).into(), &[base, file]).unwrap();
     assert_same(&restored, &bench);
     assert_eq!(entries(&restored.view(), TIMES).len(), 1);
 }

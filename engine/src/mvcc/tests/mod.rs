@@ -39,6 +39,7 @@ use super::{
     SnapshotInfo, SnapshotSink, SnapshotSource, Store, View,
 };
 use crate::backend::{Applied, Backend};
+use crate::layered::LayeredStore;
 
 /// Every key.
 const ALL: KeyRange<'static> = KeyRange::From(b"\0");
@@ -56,7 +57,7 @@ impl Bench {
         Self::on(Engine::new(crate::btree::NAME).backend())
     }
 
-    fn on(backend: Arc<dyn Backend>) -> Self {
+    fn on(backend: impl Into<LayeredStore>) -> Self {
         let store = Store::open(backend).unwrap();
         let index = store.view().applied().index;
         Self {
@@ -244,7 +245,7 @@ fn events(
 }
 
 /// Copies a view into an empty backend.
-fn copy(view: Arc<View>, to: Arc<dyn Backend>, chunk_bytes: usize) -> Result<SnapshotInfo> {
+fn copy(view: Arc<View>, to: LayeredStore, chunk_bytes: usize) -> Result<SnapshotInfo> {
     let mut source = SnapshotSource::new(view);
     let mut sink = SnapshotSink::new(to)?;
     while let Some(chunk) = source.next_chunk(chunk_bytes)? {

@@ -181,7 +181,7 @@ proptest! {
 
             // A copy of the store, made by a snapshot into each engine, equals the original.
             for target in Engine::all() {
-                let info = copy(bench.view(), target.backend(), 700).unwrap();
+                let info = copy(bench.view(), target.backend().into(), 700).unwrap();
                 prop_assert_eq!(info.hash, bench.view().hash());
                 let copied = Bench::on(target.backend());
                 prop_assert_eq!(copied.index, bench.index);

@@ -5,7 +5,8 @@ use varve_types::{MAX_REPLY_BYTES, RequestOp, ResponseOp};
 
 use super::super::reply_bytes;
 use super::*;
-use crate::compression::compressed::{self, Compression};
+use crate::compression::compressed::Compression;
+use crate::layered::LayeredStore;
 
 /// Writes keys `k00` to `k63`, whose previous values make a reply of exactly the limit.
 fn full(engine: &'static str, one_more_byte: bool) -> Bench {
@@ -112,7 +113,7 @@ fn a_write_whose_previous_values_exceed_the_reply_size_limit_is_rejected_and_cha
 #[test]
 fn previous_values_count_towards_the_reply_size_limit_with_their_uncompressed_length() {
     let backend = Engine::new(crate::btree::NAME).backend();
-    let mut bench = Bench::on(compressed::wrap(backend, Compression::Lz4).unwrap());
+    let mut bench = Bench::on(LayeredStore::new(backend, Compression::Lz4).unwrap());
     bench.put("k", &"v".repeat(1 << 20));
     let txn = TxnRequest {
         success: vec![RequestOp::DeleteRange(delete_all(true)); 66],
@@ -124,7 +125,7 @@ fn previous_values_count_towards_the_reply_size_limit_with_their_uncompressed_le
 #[test]
 fn at_cluster_version_2_the_reply_limit_counts_deltas_as_uncompressed() {
     let backend = Engine::new(crate::btree::NAME).backend();
-    let mut bench = Bench::on(compressed::wrap(backend, Compression::Dense).unwrap());
+    let mut bench = Bench::on(LayeredStore::new(backend, Compression::Dense).unwrap());
     bench.put("k", &"v".repeat(1 << 20));
     let command = Command::Txn(TxnRequest {
         success: vec![RequestOp::DeleteRange(delete_all(true)); 66],

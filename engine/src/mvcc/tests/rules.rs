@@ -5,8 +5,6 @@ use varve_types::{
     RangeRequest, SortOrder, SortTarget,
 };
 
-use std::sync::Arc;
-
 use super::super::keys::numbered;
 use super::super::record::{LiveFields, NewVersion, VersionRecord};
 use super::super::{BatchOptions, LATEST, MvccError, Store};
@@ -470,7 +468,7 @@ fn a_long_record_may_lack_its_hash_but_a_wrong_hash_is_detected() {
     bench.put("k", &value);
     let hash = bench.view().hash();
     with_hash(&mut bench, b"k", |hash| assert!(hash.take().is_some()));
-    let mut bench = Bench::on(Arc::clone(bench.store.backend()));
+    let mut bench = Bench::on(bench.store.backend().clone());
     bench.check();
     assert_eq!(bench.view().hash(), hash);
     bench.put("k", "short");
@@ -478,14 +476,16 @@ fn a_long_record_may_lack_its_hash_but_a_wrong_hash_is_detected() {
     bench.put("k", &value);
     bench.check();
     with_hash(&mut bench, b"k", |hash| *hash = hash.map(|hash| hash ^ 1));
-    let store = Store::open(Arc::clone(bench.store.backend())).unwrap();
+    let store = Store::open(bench.store.backend().clone()).unwrap();
     let wrong = store.view().check().unwrap_err().to_string();
     assert!(
         wrong.contains("a stored hash does not match its record"),
         "{wrong}"
     );
     let target = Engine::new(memory::NAME).backend();
-    let refused = copy(store.view(), target, 700).unwrap_err().to_string();
+    let refused = copy(store.view(), target.into(), 700)
+        .unwrap_err()
+        .to_string();
     assert!(
         refused.contains("a stored hash does not match its record"),
         "{refused}"

@@ -7,9 +7,9 @@ use super::super::{
     SnapshotFileError, SnapshotFileReader, SnapshotFileWriter, SnapshotSink, SnapshotSource,
 };
 use super::Bench;
-use crate::backend::Backend;
 use crate::conformance::Random;
 use crate::engines::memory::Memory;
+use crate::layered::LayeredStore;
 
 fn filled() -> Bench {
     let mut bench = Bench::new();
@@ -39,8 +39,8 @@ fn verify(file: &[u8]) -> Result<(i64, u128, u64), SnapshotFileError> {
 }
 
 fn load(file: &[u8]) -> Result<Bench, SnapshotFileError> {
-    let target: Arc<dyn Backend> = Arc::new(Memory::new());
-    let mut sink = SnapshotSink::new(Arc::clone(&target)).unwrap();
+    let target = LayeredStore::from(Arc::new(Memory::new()));
+    let mut sink = SnapshotSink::new(target.clone()).unwrap();
     SnapshotFileReader::new(file, file.len() as u64)?.chunks(|chunk| sink.push(chunk))?;
     sink.finish()
         .map_err(|source| SnapshotFileError::Chunk { offset: 0, source })?;

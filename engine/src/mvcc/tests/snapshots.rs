@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::super::{BatchOptions, MvccError, SnapshotSink, SnapshotSource, Store};
 use super::{Bench, copy};
-use crate::backend::Backend;
 use crate::engines::memory::Memory;
+use crate::layered::LayeredStore;
 
 fn filled() -> Bench {
     let mut bench = Bench::new();
@@ -33,8 +33,8 @@ fn chunks(bench: &Bench, chunk_bytes: usize) -> Vec<Vec<u8>> {
     chunks
 }
 
-fn empty() -> Arc<dyn Backend> {
-    Arc::new(Memory::new())
+fn empty() -> LayeredStore {
+    Arc::new(Memory::new()).into()
 }
 
 fn same(copied: &Bench, bench: &Bench) {
@@ -55,7 +55,7 @@ fn a_snapshot_restores_the_same_store_with_any_chunk_size() {
     let bench = filled();
     for chunk_bytes in [0, 1, 100, 5000, 1 << 30] {
         let target = empty();
-        copy(bench.view(), Arc::clone(&target), chunk_bytes).unwrap();
+        copy(bench.view(), target.clone(), chunk_bytes).unwrap();
         let mut copied = Bench::on(target);
         same(&copied, &bench);
         for revision in 50..=bench.revision() {
@@ -73,7 +73,7 @@ fn a_snapshot_restores_the_same_store_with_any_chunk_size() {
 fn a_snapshot_of_an_empty_store_restores_to_revision_1() {
     let bench = Bench::new();
     let target = empty();
-    let info = copy(bench.view(), Arc::clone(&target), 100).unwrap();
+    let info = copy(bench.view(), target.clone(), 100).unwrap();
     assert_eq!((info.revision, info.hash), (1, 0));
     assert_eq!(Bench::on(target).revision(), 1);
 }
@@ -82,7 +82,7 @@ fn a_snapshot_of_an_empty_store_restores_to_revision_1() {
 fn an_interrupted_snapshot_transfer_resumes_at_the_receivers_position() {
     let bench = filled();
     let target = empty();
-    let mut sink = SnapshotSink::new(Arc::clone(&target)).unwrap();
+    let mut sink = SnapshotSink::new(target.clone()).unwrap();
     // Each chunk comes from a new source, as if the transfer were interrupted every time.
     loop {
         let mut source = SnapshotSource::resume(bench.view(), sink.position());
@@ -103,8 +103,8 @@ fn loading_a_snapshot_resumes_from_the_progress_saved_in_the_store() {
     let bench = filled();
     let chunks = chunks(&bench, 900);
     let target = empty();
-    assert!(SnapshotSink::resume(Arc::clone(&target)).unwrap().is_none());
-    let mut sink = SnapshotSink::labelled(Arc::clone(&target), b"of a member").unwrap();
+    assert!(SnapshotSink::resume(target.clone()).unwrap().is_none());
+    let mut sink = SnapshotSink::labelled(target.clone(), b"of a member").unwrap();
     for (number, chunk) in chunks.iter().enumerate() {
         sink.push(chunk).unwrap();
         if number + 1 == chunks.len() {
@@ -112,7 +112,7 @@ fn loading_a_snapshot_resumes_from_the_progress_saved_in_the_store() {
         }
         let before = sink.position();
         drop(sink);
-        let (again, label) = SnapshotSink::resume(Arc::clone(&target)).unwrap().unwrap();
+        let (again, label) = SnapshotSink::resume(target.clone()).unwrap().unwrap();
         assert_eq!(
             (again.position(), &label[..]),
             (before, &b"of a member"[..])
@@ -120,7 +120,7 @@ fn loading_a_snapshot_resumes_from_the_progress_saved_in_the_store() {
         sink = again;
     }
     sink.finish().unwrap();
-    same(&Bench::on(Arc::clone(&target)), &bench);
+    same(&Bench::on(target.clone()), &bench);
     assert!(SnapshotSink::resume(target).unwrap().is_none());
 }
 
@@ -129,7 +129,7 @@ fn a_damaged_snapshot_chunk_is_rejected_and_can_be_sent_again() {
     let bench = filled();
     let chunks = chunks(&bench, 900);
     let target = empty();
-    let mut sink = SnapshotSink::new(Arc::clone(&target)).unwrap();
+    let mut sink = SnapshotSink::new(target.clone()).unwrap();
     for chunk in &chunks {
         for at in [0, 5, chunk.len() / 2, chunk.len() - 1] {
             let mut damaged = chunk.clone();
@@ -151,12 +151,12 @@ fn a_store_with_a_partly_loaded_snapshot_fails_to_open() {
     let chunks = chunks(&bench, 900);
     for sent in 1..chunks.len() {
         let target = empty();
-        let mut sink = SnapshotSink::new(Arc::clone(&target)).unwrap();
+        let mut sink = SnapshotSink::new(target.clone()).unwrap();
         for chunk in &chunks[..sent] {
             sink.push(chunk).unwrap();
         }
         assert!(matches!(sink.finish(), Err(MvccError::Snapshot(_))));
-        let opened = Store::open(Arc::clone(&target)).err();
+        let opened = Store::open(target.clone()).err();
         assert!(matches!(opened, Some(MvccError::HalfLoaded)));
         assert!(SnapshotSink::new(target).is_err());
     }
@@ -166,7 +166,7 @@ fn a_store_with_a_partly_loaded_snapshot_fails_to_open() {
 fn a_snapshot_cannot_be_loaded_into_a_non_empty_store() {
     let mut bench = Bench::new();
     bench.put("a", "1");
-    let sink = SnapshotSink::new(Arc::clone(bench.store.backend()));
+    let sink = SnapshotSink::new(bench.store.backend().clone());
     assert!(matches!(sink, Err(MvccError::Snapshot(_))));
 }
 

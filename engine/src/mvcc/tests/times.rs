@@ -8,8 +8,8 @@ use varve_types::{ApiError, Command, KeyRange, RangeRequest};
 
 use super::super::{BatchOptions, EventLimits, Revision, TIMES};
 use super::{Bench, all, copy, events, put, show};
-use crate::backend::{Backend, Upkeep};
 use crate::engines::memory::Memory;
+use crate::layered::{LayeredStore, Upkeep};
 
 impl Bench {
     /// Writes `keys` in one batch at `time`.
@@ -122,7 +122,7 @@ fn times_of_readable_revisions_survive_compaction_snapshots_and_restarts() {
     assert_eq!(left(&bench), 50);
     let expected = [None, Some(103), Some(103), Some(105)];
     assert_eq!(bench.revisions_at(1099, 1102), expected);
-    let target: std::sync::Arc<dyn Backend> = std::sync::Arc::new(Memory::new());
+    let target = LayeredStore::from(std::sync::Arc::new(Memory::new()));
     copy(bench.view(), target.clone(), 100).unwrap();
     let mut copied = Bench::on(target);
     assert_eq!(copied.revisions_at(1099, 1102), expected);

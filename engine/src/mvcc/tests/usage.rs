@@ -8,7 +8,7 @@ use varve_types::{
 };
 
 use super::Bench;
-use crate::backend::Upkeep;
+use crate::layered::Upkeep;
 use crate::mvcc::entries::oldest_change;
 use crate::mvcc::options::BatchOptions;
 use crate::mvcc::usage::always_grows;

@@ -10,10 +10,11 @@
 use std::ops::Bound;
 
 use super::{TimeMark, last_revision_until, mark_key, newest_mark};
-use crate::backend::{Batch, Read};
+use crate::backend::Read;
 use crate::mvcc::TIMES;
 use crate::mvcc::damage::unless_damaged;
 use crate::mvcc::error::Result;
+use crate::mvcc::stored::StoredBatch;
 use crate::tuning::{CLOCK_SKEW_SECONDS, CLOCK_TRUST_SECONDS};
 
 /// The in-memory state that decides which timestamps are stored for new revisions.
@@ -50,19 +51,19 @@ impl Dating {
 
     /// Stores `mark` if its second differs from that of the newest stored mark. A slightly earlier
     /// time is treated as the newest second.
-    fn add(&mut self, batch: &mut dyn Batch, mark: TimeMark) -> Result<()> {
+    fn add(&mut self, batch: &mut StoredBatch<'_>, mark: TimeMark) -> Result<()> {
         let time = mark.time.max(self.newest_second());
         self.behind_since = None;
         self.store(batch, TimeMark { time, ..mark })
     }
 
     /// Notes that the revisions from `revision` on have no time.
-    fn add_unknown(&mut self, batch: &mut dyn Batch, revision: i64) -> Result<()> {
+    fn add_unknown(&mut self, batch: &mut StoredBatch<'_>, revision: i64) -> Result<()> {
         let time = -self.newest_second();
         self.store(batch, TimeMark { revision, time })
     }
 
-    fn store(&mut self, batch: &mut dyn Batch, mark: TimeMark) -> Result<()> {
+    fn store(&mut self, batch: &mut StoredBatch<'_>, mark: TimeMark) -> Result<()> {
         if mark.time != self.newest {
             mark.store(batch)?;
             self.newest = mark.time;
@@ -71,17 +72,17 @@ impl Dating {
     }
 
     /// Replaces the time marks from `revision` on by an unknown time.
-    fn forget_from(&mut self, batch: &mut dyn Batch, revision: i64) -> Result<()> {
+    fn forget_from(&mut self, batch: &mut StoredBatch<'_>, revision: i64) -> Result<()> {
         let first = mark_key(revision);
         batch.delete_range(TIMES, (Bound::Included(&first), Bound::Unbounded))?;
-        *self = Self::after(newest_mark(&*batch, revision)?);
+        *self = Self::after(newest_mark(&**batch, revision)?);
         self.add_unknown(batch, revision)
     }
 }
 
 /// Returns the first stored time mark that is later than the new `mark`, or `mark` itself if there
 /// is none.
-fn first_contradiction(batch: &dyn Batch, mark: TimeMark) -> Result<TimeMark> {
+fn first_contradiction(batch: &dyn Read, mark: TimeMark) -> Result<TimeMark> {
     let revision = last_revision_until(batch, mark.revision - 1, mark.time)? + 1;
     let found = newest_mark(batch, revision)?;
     Ok(found.filter(|it| it.revision == revision).unwrap_or(mark))
@@ -91,7 +92,7 @@ fn first_contradiction(batch: &dyn Batch, mark: TimeMark) -> Result<TimeMark> {
 /// it is far behind, because earlier releases cannot read the mark for an unknown time.
 pub(in crate::mvcc) fn date(
     dating: &mut Dating,
-    batch: &mut dyn Batch,
+    batch: &mut StoredBatch<'_>,
     mark: TimeMark,
     is_of_leader: bool,
 ) -> Result<()> {
@@ -99,7 +100,7 @@ pub(in crate::mvcc) fn date(
         if !is_of_leader {
             return Ok(());
         }
-        let first = first_contradiction(&*batch, mark)?;
+        let first = first_contradiction(&**batch, mark)?;
         let contradicted_for = dating.newest_second() - first.earliest();
         let since = dating
             .behind_since
@@ -116,14 +117,14 @@ pub(in crate::mvcc) fn date(
 /// Copies a time mark from another store, which has already decided whether to trust the clock.
 pub(in crate::mvcc) fn copy_mark(
     dating: &mut Dating,
-    batch: &mut dyn Batch,
+    batch: &mut StoredBatch<'_>,
     mark: TimeMark,
 ) -> Result<()> {
     if mark.known_time().is_none() {
         return dating.add_unknown(batch, mark.revision);
     }
     if dating.is_far_behind(mark.time) {
-        let first = first_contradiction(&*batch, mark)?;
+        let first = first_contradiction(&**batch, mark)?;
         dating.forget_from(batch, first.revision)?;
     }
     dating.add(batch, mark)

@@ -22,7 +22,8 @@ use super::TIMES;
 use super::budget::StepBudget;
 use super::entries::scan;
 use super::error::{MvccError, Result};
-use crate::backend::{Batch, Bounds, Direction, KeySpan, Read};
+use crate::backend::{Bounds, Direction, KeySpan, Read};
+use crate::mvcc::stored::StoredBatch;
 
 pub(super) use self::dating::{Dating, copy_mark, date};
 
@@ -59,7 +60,7 @@ impl TimeMark {
         self.time.saturating_abs()
     }
 
-    pub(super) fn store(self, batch: &mut dyn Batch) -> Result<()> {
+    pub(super) fn store(self, batch: &mut StoredBatch<'_>) -> Result<()> {
         let value = self.time.to_le_bytes();
         Ok(batch.put(TIMES, &mark_key(self.revision), &value)?)
     }
@@ -109,11 +110,11 @@ fn last_revision_until(read: &dyn Read, newest: i64, time: i64) -> Result<i64> {
 /// Removes time marks that are not needed once `compacted` is the oldest revision. Returns whether
 /// all of them are gone.
 pub(super) fn drop_marks(
-    batch: &mut dyn Batch,
+    batch: &mut StoredBatch<'_>,
     compacted: i64,
     budget: &mut StepBudget,
 ) -> Result<bool> {
-    let Some(kept) = newest_mark(&*batch, compacted)? else {
+    let Some(kept) = newest_mark(&**batch, compacted)? else {
         return Ok(true);
     };
     let kept = mark_key(kept.revision);
@@ -129,7 +130,7 @@ pub(super) fn drop_marks(
         last = Some(key.to_vec());
         Ok(ControlFlow::Continue(()))
     };
-    scan(&*batch, TIMES, below, Direction::Forward, visit)?;
+    scan(&**batch, TIMES, below, Direction::Forward, visit)?;
     if let Some(last) = last {
         batch.delete_range(TIMES, (Bound::Unbounded, Bound::Included(&last)))?;
     }

@@ -27,8 +27,8 @@ use varve_types::{
     ApiError, CompareResult, CompareTarget, NodePut, PutRequest, Reader, RequestOp, TxnRequest,
 };
 
-use crate::backend::{Encoding, Read};
-use crate::compression::compressed::MAX_RATIO;
+use crate::backend::Read;
+use crate::compression::compressed::{Encoding, MAX_RATIO};
 use crate::compression::{delta, frame, looks_random};
 use crate::mvcc::entries::{decode, has_metadata, peek};
 use crate::mvcc::error::{MvccError, Result};

@@ -18,7 +18,8 @@ use std::time::Instant;
 use varve_types::Reader;
 
 use super::Upgrade;
-use crate::backend::{Backend, Batch, Direction, Read};
+use crate::backend::{Direction, Read};
+use crate::layered::{LayeredBatch, LayeredStore};
 use crate::mvcc::entries::{decode, has_metadata, peek_scan, scan, whole_unless};
 use crate::mvcc::error::Result;
 use crate::mvcc::keys::{LOADING, LOG_KEY_BYTES, STATE};
@@ -76,12 +77,12 @@ impl Progress {
     }
 
     /// Rewrites about `bytes` of UNDO_LOG. Returns whether there is more.
-    fn step(&mut self, batch: &mut dyn Batch, bytes: usize) -> Result<bool> {
+    fn step(&mut self, batch: &mut LayeredBatch<'_>, bytes: usize) -> Result<bool> {
         let mut new = Vec::new();
         let mut rewritten = 0;
         let rest = (Bound::Excluded(&self.last[..]), Bound::Unbounded);
         scan(
-            &*batch,
+            &**batch,
             UNDO_LOG,
             rest,
             Direction::Forward,
@@ -106,16 +107,22 @@ impl Progress {
     }
 
     /// Writes the new state record.
-    fn finish(mut self, batch: &mut dyn Batch) -> Result<()> {
+    fn finish(mut self, batch: &mut LayeredBatch<'_>) -> Result<()> {
         let read = &*batch;
         let all = (Bound::Unbounded, Bound::Unbounded);
-        peek_scan(read, LATEST, all, Direction::Forward, &mut |key, found| {
-            let found = whole_unless(read, LATEST, key, found, has_metadata)?;
-            let record = decode(LATEST, key, &found.bytes)?;
-            let value_bytes = found.length - found.bytes.len() + record.value.len();
-            self.upgrade.count_key(key, value_bytes);
-            Ok(ControlFlow::Continue(()))
-        })?;
+        peek_scan(
+            &**read,
+            LATEST,
+            all,
+            Direction::Forward,
+            &mut |key, found| {
+                let found = whole_unless(&**read, LATEST, key, found, has_metadata)?;
+                let record = decode(LATEST, key, &found.bytes)?;
+                let value_bytes = found.length - found.bytes.len() + record.value.len();
+                self.upgrade.count_key(key, value_bytes);
+                Ok(ControlFlow::Continue(()))
+            },
+        )?;
         Ok(batch.put(META, STATE, &self.upgrade.state.encode())?)
     }
 }
@@ -125,16 +132,16 @@ impl Progress {
 ///
 /// # Errors
 /// `Backend` if the storage engine fails.
-pub fn is_outdated(backend: &dyn Backend) -> Result<bool> {
+pub fn is_outdated(backend: &LayeredStore) -> Result<bool> {
     Ok(Progress::load(&*backend.snapshot()?)?.is_some())
 }
 
 /// Upgrades the store in `backend` if it has format 1. Returns after the result is durable.
-pub(in crate::mvcc) fn upgrade(backend: &dyn Backend) -> Result<()> {
+pub(in crate::mvcc) fn upgrade(backend: &LayeredStore) -> Result<()> {
     upgrade_by(backend, STEP_BYTES)
 }
 
-pub(super) fn upgrade_by(backend: &dyn Backend, step_bytes: usize) -> Result<()> {
+pub(super) fn upgrade_by(backend: &LayeredStore, step_bytes: usize) -> Result<()> {
     let snapshot = backend.snapshot()?;
     let applied = snapshot.applied();
     let Some(mut progress) = Progress::load(&*snapshot)? else {
@@ -148,8 +155,8 @@ pub(super) fn upgrade_by(backend: &dyn Backend, step_bytes: usize) -> Result<()>
     );
     for steps in 1.. {
         let mut batch = backend.begin()?;
-        if !progress.step(&mut *batch, step_bytes)? {
-            progress.finish(&mut *batch)?;
+        if !progress.step(&mut batch, step_bytes)? {
+            progress.finish(&mut batch)?;
             batch.publish(applied)?;
             break;
         }

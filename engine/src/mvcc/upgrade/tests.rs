@@ -2,15 +2,15 @@
 
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
-use std::sync::Arc;
 
 use varve_types::{Command, CompactionRequest, DeleteRangeRequest, PutRequest};
 
 use super::store::upgrade_by;
-use crate::backend::{Applied, Backend, Direction};
+use crate::backend::{Applied, Direction};
 use crate::btree;
 use crate::disk::{Disk, SimDisk};
 use crate::engines::registry;
+use crate::layered::LayeredStore;
 use crate::mvcc::META;
 use crate::mvcc::entries::scan;
 use crate::mvcc::keys::STATE;
@@ -20,17 +20,17 @@ use crate::mvcc::upgrade::*;
 
 const DIR: &str = "/data";
 
-fn open(disk: &SimDisk) -> Arc<dyn Backend> {
+fn open(disk: &SimDisk) -> LayeredStore {
     open_with(btree::NAME, disk, Path::new(DIR))
 }
 
-fn open_with(engine: &str, disk: &SimDisk, dir: &Path) -> Arc<dyn Backend> {
+fn open_with(engine: &str, disk: &SimDisk, dir: &Path) -> LayeredStore {
     let options = registry::Options {
         btree: btree::Options { map_bytes: 1 << 28 },
         ..registry::Options::default()
     };
     disk.create_dir(dir).unwrap();
-    registry::open(engine, disk, dir, &options).unwrap()
+    registry::open(engine, disk, dir, &options).unwrap().into()
 }
 
 /// Writes short and long values, deletions, and a compaction whose history is still there.
@@ -53,7 +53,7 @@ fn fill(store: &mut Store) {
 }
 
 /// Converts a store to format 1.
-fn downgrade(backend: &dyn Backend, state: &MvccState) {
+fn downgrade(backend: &LayeredStore, state: &MvccState) {
     let all = (Bound::Unbounded, Bound::Unbounded);
     let mut batch = backend.begin().unwrap();
     let mut old = Vec::new();
@@ -87,12 +87,12 @@ fn a_store_format_upgrade_survives_a_power_loss_at_every_disk_operation() {
     fill(&mut store);
     let hash = store.view().hash();
     let in_use = store.view().bytes_in_use();
-    downgrade(&**store.backend(), store.view().state());
+    downgrade(store.backend(), store.view().state());
     drop(store);
 
     let recorded = disk.fork_recording();
     let start = recorded.op_count();
-    upgrade_by(&*open(&recorded), 500).unwrap();
+    upgrade_by(&open(&recorded), 500).unwrap();
     let mut half_done = 0;
     for prefix in start..=recorded.op_count() {
         for seed in 0..4 {
@@ -104,7 +104,7 @@ fn a_store_format_upgrade_survives_a_power_loss_at_every_disk_operation() {
                 .unwrap()
                 .unwrap()[0];
             half_done += usize::from(state == 0);
-            upgrade_by(&*backend, 5000).unwrap();
+            upgrade_by(&backend, 5000).unwrap();
             let store = Store::open(backend).unwrap();
             store
                 .check()
@@ -125,7 +125,7 @@ fn an_upgraded_store_is_the_same_on_every_engine() {
         let mut store = Store::open(backend.clone()).unwrap();
         fill(&mut store);
         let before = store.view();
-        downgrade(&*backend, before.state());
+        downgrade(&backend, before.state());
         let after = Store::open(backend).unwrap();
         after.check().unwrap();
         let after = after.view();

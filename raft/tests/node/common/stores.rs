@@ -12,8 +12,9 @@ use varve_engine::backend::{
 };
 use varve_engine::disk::{Disk, OpenMode};
 use varve_engine::engines::memory::Memory;
+use varve_engine::layered::LayeredStore;
 
-type Opener = Arc<dyn Fn(&Path) -> Result<Arc<dyn Backend>, BackendError> + Send + Sync>;
+type Opener = Arc<dyn Fn(&Path) -> Result<LayeredStore, BackendError> + Send + Sync>;
 type Checkpoint = Arc<Mutex<Option<Arc<dyn Snapshot>>>>;
 
 /// The stores of one member.
@@ -59,7 +60,8 @@ impl TestStores {
                 memory,
                 checkpoint: slot,
                 is_full: stores.is_full.clone(),
-            }) as Arc<dyn Backend>)
+            })
+            .into())
         })
     }
 

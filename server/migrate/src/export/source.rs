@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use varve_client::{Client, ClientConfig, ClientError};
-use varve_engine::backend::{Backend, BackendError, Options};
+use varve_engine::backend::{BackendError, Options};
 use varve_engine::btree;
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::engines::library;
 use varve_engine::engines::registry;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{SnapshotFileReader, SnapshotSink, Store};
 use varve_raft::layout::{LOCK_FILE, Layout, member_dir};
 use varve_raft::{Config, MEMBER_FILE, RaftError, engine_of, open_stopped, recover_stopped};
@@ -163,13 +164,13 @@ pub(super) fn empty_store(path: &Path) -> Result<Store> {
     Ok(Store::open(temporary_backend(path)?)?)
 }
 
-fn temporary_backend(path: &Path) -> Result<Arc<dyn Backend>, BackendError> {
+fn temporary_backend(path: &Path) -> Result<LayeredStore, BackendError> {
     registry::open_store(btree::NAME, &PsyncDisk::new(), path, &Options::default())
 }
 
 /// Loads the chunks of a snapshot into a temporary store.
 struct Loading {
-    backend: Arc<dyn Backend>,
+    backend: LayeredStore,
     sink: SnapshotSink,
     unsaved: usize,
 }
@@ -178,7 +179,7 @@ impl Loading {
     fn new(scratch: &Path) -> Result<Self> {
         let backend = temporary_backend(&scratch.join("store"))?;
         Ok(Self {
-            sink: SnapshotSink::new(Arc::clone(&backend))?,
+            sink: SnapshotSink::new(backend.clone())?,
             backend,
             unsaved: 0,
         })

@@ -8,8 +8,8 @@ pub(crate) mod store;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use varve_engine::backend::Backend;
 use varve_engine::engines::memory::Memory;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{BatchOptions, CompactBudget, SnapshotSource};
 use varve_raft::{Loaded, Restored};
 use varve_types::KeyRange;
@@ -242,7 +242,7 @@ pub(crate) fn quota_note(live: u64, in_etcd: u64) -> Option<String> {
 /// Loads etcd's database, its log, and the keys of its v2 API. The log is passed together with the
 /// number of voters, and with the revision of users and roles if authentication is enabled.
 fn load<'d>(
-    backend: &Arc<dyn Backend>,
+    backend: &LayeredStore,
     database: &'d Database,
     log: Option<(&Tail, Option<u64>)>,
     nodes: Option<&NodeStore>,
@@ -278,7 +278,7 @@ pub fn import_into_memory(database: &Path, files: Option<&Path>) -> Result<(), M
     let tail = files.map(|it| Tail::open(it, applied)).transpose()?;
     let nodes = files.map(|it| nodes::read(it, it)).transpose()?;
     let log = tail.as_ref().map(|tail| (tail, checked));
-    let backend: Arc<dyn Backend> = Arc::new(Memory::new());
+    let backend = LayeredStore::from(Arc::new(Memory::new()));
     let mut store = load(&backend, &database, log, nodes.as_ref())?.store;
     loop {
         let report = store.check();

@@ -1,9 +1,8 @@
 //! Loads keys and log entries into an empty store.
 
-use std::sync::Arc;
-
 use prost::Message;
-use varve_engine::backend::{Applied, Backend};
+use varve_engine::backend::Applied;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{BatchOptions, Reply, Store, WriteTxn};
 use varve_etcd_api::{AlarmRequest, Enum, KeyValue};
 use varve_raft::{Auth, Membership, v2_prefix};
@@ -44,7 +43,7 @@ pub(crate) struct Loader<'d> {
 }
 
 impl<'d> Loader<'d> {
-    pub(crate) fn new(backend: &Arc<dyn Backend>, database: &'d Database) -> Result<Self> {
+    pub(crate) fn new(backend: &LayeredStore, database: &'d Database) -> Result<Self> {
         let mut alarms = Membership::default();
         for alarm in etcd::alarms(database)? {
             let request = AlarmRequest {
@@ -59,7 +58,7 @@ impl<'d> Loader<'d> {
         }
         Ok(Self {
             database,
-            store: Store::open(Arc::clone(backend))?,
+            store: Store::open(backend.clone())?,
             alarms,
             notes: Vec::new(),
         })
@@ -368,7 +367,7 @@ pub(super) mod tests {
     pub(in crate::import) fn with_loader(test: impl FnOnce(Loader<'_>)) {
         let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data");
         let database = Database::open(&data.join("etcd-3.4.23.crashed.db")).unwrap();
-        let backend: Arc<dyn Backend> = Arc::new(Memory::new());
+        let backend = LayeredStore::from(std::sync::Arc::new(Memory::new()));
         test(Loader::new(&backend, &database).unwrap());
     }
 

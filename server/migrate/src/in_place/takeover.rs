@@ -10,7 +10,6 @@
 //! `member` in the same way.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use varve_engine::disk::psync::create_dirs;
 use varve_engine::mvcc::{SnapshotSource, Store};
@@ -194,7 +193,7 @@ impl EtcdDir {
         });
         let is_single = seal.members.len() == 1;
         let restored = varve_raft::restore_with(&config, |backend| {
-            let mut store = Store::open(Arc::clone(backend))?;
+            let mut store = Store::open(backend.clone())?;
             if store.view().revision() != seal.revision {
                 refuse!("the copy of etcd has lost changes: go back with `varve-etcd move undo`");
             }

@@ -7,9 +7,10 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use varve_engine::backend::{self, Backend, Direction, Options};
+use varve_engine::backend::{self, Direction, Options};
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::engines::registry;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::Store;
 use varve_migrate::new_member::NewMember;
 use varve_migrate::{Export, Exported, Import, Imported, MigrateError, Source};
@@ -57,7 +58,7 @@ pub fn export(from: &Path, to: &Path) -> Result<Exported, MigrateError> {
 pub fn open(data_dir: &Path) -> Store {
     let disk = Arc::new(PsyncDisk::new());
     let opener_disk = Arc::clone(&disk);
-    let open = move |path: &Path| -> backend::Result<Arc<dyn Backend>> {
+    let open = move |path: &Path| -> backend::Result<LayeredStore> {
         registry::open_store(
             registry::default_name(),
             &*opener_disk,

@@ -12,16 +12,16 @@ mod upkeep;
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
 use itertools::Itertools;
 use serde_json::{Value, json};
-use varve_engine::backend::{self, Backend, Bounds, Options};
+use varve_engine::backend::{self, Bounds, Options};
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::engines::library;
 use varve_engine::engines::registry;
+use varve_engine::layered::LayeredStore;
 use varve_engine::trace::{Call, MAX_VALUE_BYTES, Trace};
 use varve_harness::files::temporary_folder;
 use varve_harness::interrupt::unless_interrupted;
@@ -307,7 +307,7 @@ enum TrialInput<'a> {
 }
 
 /// Opens a new store in `folder`, within the limit of memory.
-fn open(args: &ReplayArgs, row: &str, folder: &Path) -> Result<(Arc<dyn Backend>, Identity)> {
+fn open(args: &ReplayArgs, row: &str, folder: &Path) -> Result<(LayeredStore, Identity)> {
     let engine = c_engines::load_in(row, folder.parent().unwrap_or(folder))?;
     args.child.limit_memory()?;
     let limit = args.memory_mib.map(|mib| u64::from(mib) << 20);
@@ -315,7 +315,8 @@ fn open(args: &ReplayArgs, row: &str, folder: &Path) -> Result<(Arc<dyn Backend>
     let budget = Budget::new(args.cache_mib, limit, limit.map_or(0, |_| u64::MAX));
     let fitted = budget.fit(engine, |setting| registry::takes_setting(engine, setting));
     std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
-    let backend = backend::open(&fitted, &PsyncDisk::new(), folder, &Options::default());
+    let path = registry::path_in(folder, &fitted);
+    let backend = registry::open_store(&fitted, &PsyncDisk::new(), &path, &Options::default());
     let backend = backend.map_err(|error| Error::failed(row, error))?;
     Ok((backend, Identity::of(row, &fitted, None, folder)))
 }
@@ -335,7 +336,7 @@ fn run_trial(args: &ReplayArgs, case: &Case, folder: &Path) -> Result<RowResults
             TrialInput::Node(trace) => &mut Player::new(trace, upkeep, Extent::of(trace).longest),
             TrialInput::Tapes(tapes) => &mut CachePlayer::new(tapes, upkeep)?,
         };
-        measure(args, player, &*backend, case, folder)
+        measure(args, player, &backend, case, folder)
     })?;
     backend.check().map_err(failed)?;
     outcome.engine = engine;
@@ -348,7 +349,7 @@ fn run_trial(args: &ReplayArgs, case: &Case, folder: &Path) -> Result<RowResults
 fn measure(
     args: &ReplayArgs,
     player: &mut dyn Playback,
-    backend: &dyn Backend,
+    backend: &LayeredStore,
     case: &Case,
     folder: &Path,
 ) -> Result<RowResults> {

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use varve_engine::backend::{
-    self, Batch, Bounds, Direction, Keep, MAX_TREES, Read, Snapshot, Sums, TreeId,
+    self, Bounds, Direction, Keep, MAX_TREES, Read, Snapshot, Sums, TreeId,
 };
+use varve_engine::layered::{LayeredBatch, Put};
 use varve_engine::trace::{BATCH, Call, Trace};
 use varve_harness::Result;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -173,7 +174,7 @@ impl<'t, 'b> Player<'t, 'b> {
                 is_near: false,
             };
             self.caller
-                .change(&mut *batch, number, put)
+                .change(&mut batch, number, put)
                 .map_err(self.engine.failed())?;
             if self.caller.put_bytes >= LOAD_BATCH_BYTES {
                 self.publish(batch, progress)?;
@@ -183,7 +184,7 @@ impl<'t, 'b> Player<'t, 'b> {
         self.publish(batch, progress)
     }
 
-    fn publish(&mut self, batch: Box<dyn Batch + '_>, progress: &Progress) -> Result<()> {
+    fn publish(&mut self, batch: LayeredBatch<'_>, progress: &Progress) -> Result<()> {
         let put_bytes = std::mem::take(&mut self.caller.put_bytes);
         self.engine
             .publish(batch, put_bytes)
@@ -203,7 +204,7 @@ impl<'t, 'b> Player<'t, 'b> {
         let backend = self.engine.backend;
         let failed = self.engine.failed();
         let mut snapshots: HashMap<u64, Arc<dyn Snapshot>> = HashMap::new();
-        let mut open: Option<(Box<dyn Batch + 'b>, Instant)> = None;
+        let mut open: Option<(LayeredBatch<'b>, Instant)> = None;
         self.caller.digest = 0;
         for (number, call) in (1..).zip(self.trace.calls()) {
             let mut is_right = true;
@@ -238,10 +239,7 @@ impl<'t, 'b> Player<'t, 'b> {
                         .map_err(&failed)?;
                 }
                 (_, Some((batch, _))) => {
-                    is_right = self
-                        .caller
-                        .change(&mut **batch, number, call)
-                        .map_err(&failed)?;
+                    is_right = self.caller.change(batch, number, call).map_err(&failed)?;
                 }
                 (_, None) => unreachable!("a valid trace changes only open batches"),
             }
@@ -327,7 +325,7 @@ struct Caller {
 impl Caller {
     fn change(
         &mut self,
-        batch: &mut dyn Batch,
+        batch: &mut LayeredBatch<'_>,
         number: u64,
         call: Call<'_>,
     ) -> backend::Result<bool> {
@@ -342,7 +340,7 @@ impl Caller {
                 self.put_bytes += (key.len() + length) as u64;
                 let key = self.keys.one(key);
                 if is_near {
-                    batch.put_near(tree, key, value(length))?;
+                    batch.put_with(tree, key, value(length), Put::NEAR)?;
                 } else {
                     batch.put(tree, key, value(length))?;
                 }
@@ -362,7 +360,7 @@ impl Caller {
                     key: keep_key,
                     head: value(head_length),
                 };
-                batch.put_and_keep(tree, key, value(length), keep)?;
+                batch.put_with(tree, key, value(length), Put::Keeping(keep))?;
             }
             Call::Delete { tree, key, existed } => {
                 return Ok(batch.delete(tree, self.keys.one(key))? == existed);
@@ -372,7 +370,7 @@ impl Caller {
                 bounds,
                 count,
             } => return Ok(batch.delete_range(tree, self.keys.bounds(bounds))? == count),
-            read => return self.read(&*batch, read),
+            read => return self.read(&**batch, read),
         }
         Ok(true)
     }

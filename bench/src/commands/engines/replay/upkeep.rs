@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Sender, bounded};
 use parking_lot::Mutex;
-use varve_engine::backend::{
-    self, Applied, Backend, BackendError, Batch, CheckpointReason, Upkeep,
-};
+use varve_engine::backend::{self, Applied, BackendError, CheckpointReason, Upkeep};
+use varve_engine::layered::{LayeredBatch, LayeredStore};
 use varve_engine::pipeline::{
     self, BATCHES_PER_MAINTENANCE_STEP, CheckpointPolicy, Checkpointer, Position, StoreOwner,
     UpkeepTask,
@@ -20,7 +19,7 @@ use crate::tuning::REPLAY_CHECKPOINT_CHECK_INTERVAL;
 
 /// An engine with its maintenance.
 pub(super) struct Maintained<'b> {
-    pub(super) backend: &'b dyn Backend,
+    pub(super) backend: &'b LayeredStore,
     checkpoints: Sender<()>,
     upkeep: Upkeep,
     /// The replay's progress as a log position. The bytes that it has put stand in for the size of
@@ -34,7 +33,7 @@ pub(super) struct Maintained<'b> {
 
 /// Runs `work` while a node's maintenance task runs on a background thread.
 pub(super) fn with_upkeep<'b, T>(
-    backend: &'b Arc<dyn Backend>,
+    backend: &'b LayeredStore,
     checkpoint_bytes: Option<u64>,
     work: impl FnOnce(Maintained<'b>) -> Result<T>,
 ) -> Result<T> {
@@ -44,7 +43,7 @@ pub(super) fn with_upkeep<'b, T>(
     };
     let position = Arc::new(Mutex::new(start));
     let owner = ReplayOwner {
-        backend: Arc::clone(backend),
+        backend: backend.clone(),
         position: Arc::clone(&position),
         is_requested: Cell::new(false),
     };
@@ -55,7 +54,7 @@ pub(super) fn with_upkeep<'b, T>(
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| pipeline::run(&mut UpkeepTask::new(owner, requests, schedule)));
         let result = work(Maintained {
-            backend: &**backend,
+            backend: &*backend,
             checkpoints,
             upkeep: Upkeep::default(),
             position,
@@ -73,7 +72,7 @@ pub(super) fn with_upkeep<'b, T>(
 /// The adapter through which a node's maintenance task accesses the replayed store. Each job that
 /// the task receives is a request for a checkpoint.
 struct ReplayOwner {
-    backend: Arc<dyn Backend>,
+    backend: LayeredStore,
     position: Arc<Mutex<Position>>,
     is_requested: Cell<bool>,
 }
@@ -83,9 +82,9 @@ impl StoreOwner for ReplayOwner {
     type Error = BackendError;
     const INTERVAL: Duration = REPLAY_CHECKPOINT_CHECK_INTERVAL;
 
-    fn prepare(&self, jobs: Vec<()>) -> backend::Result<Option<(Arc<dyn Backend>, Position)>> {
+    fn prepare(&self, jobs: Vec<()>) -> backend::Result<Option<(LayeredStore, Position)>> {
         self.is_requested.set(!jobs.is_empty());
-        Ok(Some((Arc::clone(&self.backend), *self.position.lock())))
+        Ok(Some((self.backend.clone(), *self.position.lock())))
     }
 
     fn reason(&self) -> Option<CheckpointReason> {
@@ -125,7 +124,7 @@ impl Maintained<'_> {
 
     pub(super) fn publish(
         &mut self,
-        batch: Box<dyn Batch + '_>,
+        batch: LayeredBatch<'_>,
         put_bytes: u64,
     ) -> backend::Result<()> {
         let last = *self.position.lock();

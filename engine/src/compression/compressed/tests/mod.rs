@@ -5,11 +5,13 @@ mod sweeps;
 use std::path::Path;
 
 use super::*;
-use crate::backend::{ALL_KEYS, Keep};
+use crate::backend::{ALL_KEYS, Applied, Keep, Unerased, VacuumExtent};
 use crate::btree::{Btree, Options};
 use crate::disk::SimDisk;
 use crate::disk::sim::Rng;
 use crate::engines::memory::Memory;
+use crate::layered::{LayeredBatch, LayeredStore};
+use crate::threads::lock;
 use crate::tuning::MAX_BASE_BYTES;
 
 const NEWEST: TreeId = TreeId(1);
@@ -18,8 +20,7 @@ const HISTORY: TreeId = TreeId(3);
 /// A storage engine, and the compression layer in front of it.
 struct Bench {
     engine: Arc<dyn Backend>,
-    store: Arc<dyn Backend>,
-    layer: Arc<Engine>,
+    store: LayeredStore,
 }
 
 impl Bench {
@@ -28,12 +29,12 @@ impl Bench {
     }
 
     fn tagged(engine: Arc<dyn Backend>, compression: Compression, tag: Option<Tag>) -> Self {
-        let layer = Arc::new(Engine::new(engine.clone(), compression, tag).unwrap());
-        Self {
-            engine,
-            store: layer.clone(),
-            layer,
-        }
+        let store = LayeredStore::tagged(engine.clone(), compression, tag).unwrap();
+        Self { engine, store }
+    }
+
+    fn layer(&self) -> &CompressedStore {
+        self.store.compression().unwrap()
     }
 
     fn new(compression: Compression) -> Self {
@@ -47,12 +48,12 @@ impl Bench {
         Self::tagged(
             self.engine.clone(),
             Compression::Dense,
-            self.layer.layer.codec.tag,
+            self.layer().layer.codec.tag,
         )
     }
 
     fn put(&self, key: &[u8], value: &[u8]) {
-        change(&*self.store, |batch| batch.put(NEWEST, key, value).unwrap());
+        change(&self.store, |batch| batch.put(NEWEST, key, value).unwrap());
     }
 
     fn get(&self, key: &[u8]) -> Result<Vec<u8>> {
@@ -78,8 +79,10 @@ impl Bench {
             key: kept,
             head: b"",
         };
-        change(&*self.store, |batch| {
-            batch.put_and_keep(NEWEST, key, value, keep).unwrap()
+        change(&self.store, |batch| {
+            batch
+                .put_with(NEWEST, key, value, Put::Keeping(keep))
+                .unwrap();
         });
     }
 
@@ -97,11 +100,11 @@ impl Bench {
     }
 
     fn start_sweep(&self) {
-        lock(&self.layer.sweeps).is_requested = true;
+        lock(&self.layer().sweeps).is_requested = true;
     }
 
     fn step(&self) {
-        change(&*self.store, |batch| {
+        change(&self.store, |batch| {
             batch.vacuum_step().unwrap();
         });
     }
@@ -119,9 +122,9 @@ impl Bench {
     }
 }
 
-fn change(store: &dyn Backend, write: impl FnOnce(&mut dyn Batch)) {
+fn change(store: &LayeredStore, write: impl FnOnce(&mut LayeredBatch<'_>)) {
     let mut batch = store.begin().unwrap();
-    write(&mut *batch);
+    write(&mut batch);
     batch.publish(Applied::default()).unwrap();
 }
 
@@ -204,7 +207,7 @@ fn an_update_finds_the_base_of_its_key_after_a_restart_but_not_after_a_deletion(
     bench.put(b"key", &object(0, 7));
     assert!(bench.stored(NEWEST, b"key").len() < 50);
     assert_eq!(bench.bases(), 1);
-    change(&*bench.store, |batch| {
+    change(&bench.store, |batch| {
         batch.delete(NEWEST, b"key").unwrap();
     });
     bench.put(b"key", &object(0, 7));
@@ -266,10 +269,10 @@ fn lease_ttls_and_timestamps_are_never_mistaken_for_encoded_values() {
         let number = number.to_le_bytes();
         let bench = Bench::new(Compression::Dense);
         bench.put(b"mark", &object(0, 0));
-        change(&*bench.engine, |batch| {
+        change(&bench.engine.clone().into(), |batch| {
             batch.put(tree, b"before", &number).unwrap()
         });
-        change(&*bench.store, |batch| {
+        change(&bench.store, |batch| {
             batch.put(tree, b"after", &number).unwrap()
         });
         let read = bench.store.snapshot().unwrap();
@@ -294,8 +297,10 @@ fn put_and_keep_moves_a_compressed_value_without_re_encoding_it() {
                 key,
                 head: key,
             };
-            change(&*bench.store, |batch| {
-                batch.put_and_keep(NEWEST, from, b"\x82new", keep).unwrap()
+            change(&bench.store, |batch| {
+                batch
+                    .put_with(NEWEST, from, b"\x82new", Put::Keeping(keep))
+                    .unwrap();
             });
             assert_eq!(bench.get(from).unwrap(), b"\x82new");
         }
@@ -395,7 +400,7 @@ fn the_check_names_the_key_lost_to_a_corrupt_base_and_it_can_be_overwritten() {
     let bench = Bench::new(Compression::Dense);
     bench.put_with_base(b"one", &object(0, 0));
     bench.put_with_base(b"two", &object(0, 0));
-    change(&*bench.engine, |batch| {
+    change(&bench.engine.clone().into(), |batch| {
         batch.put(OWN_TREE, &bases::key_of(1), b"\x84bad").unwrap()
     });
     let error = bench.store.check().unwrap_err().to_string();
@@ -419,7 +424,7 @@ fn no_value_refers_to_a_cached_base_after_a_check_or_a_read_has_found_damage() {
         let bench = bench.reopened();
         bench.put_with_base(b"cached", &object(1, 0));
         for key in [1, 2].map(bases::key_of) {
-            change(&*bench.engine, |batch| {
+            change(&bench.engine.clone().into(), |batch| {
                 batch.put(OWN_TREE, &key, b"\x84bad").unwrap()
             });
         }

@@ -11,7 +11,7 @@ fn older_store(disk: &SimDisk) -> Bench {
     let engine: Arc<dyn Backend> = Arc::new(tree.unwrap());
     let base = object(0, 99);
     let stored = samples::base(&base, false, None);
-    change(&*engine, |batch| {
+    change(&engine.clone().into(), |batch| {
         for is_copy in [false, true] {
             (batch.put(OWN_TREE, &samples::key(1, is_copy), &stored)).unwrap();
         }
@@ -24,7 +24,7 @@ fn older_store(disk: &SimDisk) -> Bench {
             added_bytes: 2 * stored.len() as u64,
             ..Ledger::default()
         };
-        ledger.store(batch).unwrap();
+        batch.put(OWN_TREE, ledger::KEY, &ledger.encode()).unwrap();
     });
     Bench::on(engine, Compression::Dense)
 }
@@ -70,7 +70,7 @@ fn no_new_value_uses_a_shared_base_and_a_sweep_removes_it_with_its_last_user() {
 #[test]
 fn the_copy_of_a_shared_base_is_read_if_the_base_is_damaged() {
     let bench = older_store(&SimDisk::new());
-    change(&*bench.engine, |batch| {
+    change(&bench.engine.clone().into(), |batch| {
         (batch.put(OWN_TREE, &samples::key(1, false), b"\0bad")).unwrap()
     });
     assert_eq!(bench.get(&[1]).unwrap(), object(0, 1));
@@ -92,7 +92,9 @@ fn no_damage_of_a_shared_delta_or_its_base_gives_a_wrong_value() {
             damaged.last_mut().unwrap()[at] ^= xor;
         }
         for bytes in damaged.iter().chain([&whole]) {
-            change(&*bench.engine, |batch| batch.put(tree, key, bytes).unwrap());
+            change(&bench.engine.clone().into(), |batch| {
+                batch.put(tree, key, bytes).unwrap()
+            });
             let reopened = bench.reopened();
             for (key, value) in (0..).zip(fuzz::values()) {
                 match reopened.get(&[key]) {
@@ -109,7 +111,7 @@ fn a_vacuum_that_cannot_convert_all_values_removes_the_shared_bases_that_none_ne
     let disk = SimDisk::new();
     let bench = older_store(&disk);
     let (parent, child) = (object(1, 0), object(1, 1));
-    change(&*bench.engine, |batch| {
+    change(&bench.engine.clone().into(), |batch| {
         let bases = [
             (2, samples::base(&parent, false, None)),
             (3, samples::base(&object(2, 0), false, None)),
@@ -120,13 +122,12 @@ fn a_vacuum_that_cannot_convert_all_values_removes_the_shared_bases_that_none_ne
         }
         let value = samples::value(&object(1, 2), 4, &child);
         batch.put(NEWEST, b"child", &value).unwrap();
-        let ledger = Ledger::load(batch).unwrap().unwrap();
-        Ledger {
+        let ledger = Ledger::load(&**batch).unwrap().unwrap();
+        let ledger = Ledger {
             next_id: 5,
             ..ledger
-        }
-        .store(batch)
-        .unwrap();
+        };
+        batch.put(OWN_TREE, ledger::KEY, &ledger.encode()).unwrap();
     });
     disk.set_capacity(Some(disk.used_bytes()));
     bench.vacuum();

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::backend::Placement;
 use crate::tuning::SWEEP_STEP_ENTRIES;
 
 #[test]
 fn removing_a_few_long_values_makes_a_sweep_of_bases_due_even_after_a_restart() {
-    let ways: [fn(&mut dyn Batch, &[u8]); 4] = [
+    let ways: [fn(&mut LayeredBatch<'_>, &[u8]); 4] = [
         |batch, key| batch.append(NEWEST, &[(key, b"short")]).unwrap(),
         |batch, key| assert!(batch.delete(NEWEST, key).unwrap()),
         |batch, key| batch.put(NEWEST, key, b"short").unwrap(),
@@ -24,7 +25,7 @@ fn removing_a_few_long_values_makes_a_sweep_of_bases_due_even_after_a_restart() 
         }
         assert!(!bench.store.wants_vacuum(true));
         for key in 0..4_u16 {
-            change(&*bench.store, |batch| remove(batch, &key.to_be_bytes()));
+            change(&bench.store, |batch| remove(batch, &key.to_be_bytes()));
         }
         let bench = bench.reopened();
         assert!(bench.store.wants_vacuum(true));
@@ -51,7 +52,7 @@ fn a_sweep_that_finds_a_corrupt_value_stops_and_removes_no_delta_base() {
     let bench = Bench::new(Compression::Dense);
     bench.put_with_base(b"key", &object(0, 0));
     let whole = bench.stored(NEWEST, b"key");
-    change(&*bench.engine, |batch| {
+    change(&bench.engine.clone().into(), |batch| {
         batch.put(NEWEST, b"key", &whole[..2]).unwrap()
     });
     bench.vacuum();
@@ -66,7 +67,7 @@ fn in_the_middle_of_a_sweep(erases: bool) -> Bench {
     bench.put(b"a", &object(2, 0));
     bench.put_with_base(b"z", &object(0, 0));
     bench.put_with_base(b"z", &object(1, 0));
-    change(&*bench.store, |batch| {
+    change(&bench.store, |batch| {
         for number in 0..2 * SWEEP_STEP_ENTRIES as u32 {
             batch
                 .put(NEWEST, &[&b"m"[..], &number.to_be_bytes()].concat(), b"")
@@ -113,7 +114,7 @@ fn a_vacuum_keeps_a_base_exactly_as_long_as_the_store_has_its_version() {
     bench.vacuum();
     assert_eq!(bench.store.value_stats().rebased_values, 0);
     assert_eq!(bench.bases(), 1);
-    change(&*bench.store, |batch| {
+    change(&bench.store, |batch| {
         batch.delete(HISTORY, &[1]).unwrap();
     });
     bench.vacuum();
@@ -138,7 +139,7 @@ fn a_sweep_keeps_the_base_of_a_value_whose_deletion_was_aborted() {
 fn a_vacuum_requested_during_a_sweep_of_bases_runs_another_sweep() {
     let bench = in_the_middle_of_a_sweep(false);
     bench.put(b"a", &object(2, 1));
-    change(&*bench.store, |batch| {
+    change(&bench.store, |batch| {
         batch.delete_range(NEWEST, ALL_KEYS).unwrap();
     });
     bench.vacuum();
@@ -153,7 +154,7 @@ fn the_number_of_delta_bases_stays_bounded_under_steady_writes() {
     let bench = Bench::new(Compression::Dense);
     let mut most = 0;
     for round in 0..60_u32 {
-        change(&*bench.store, |batch| {
+        change(&bench.store, |batch| {
             for key in 0..100_u8 {
                 let value = object(u64::from(round) << 8 | u64::from(key), 0);
                 (0..2).for_each(|_| batch.put(NEWEST, &[key], &value).unwrap());
@@ -213,7 +214,9 @@ fn random_changes_and_sweeps_lose_no_value() {
                             key: &to,
                             head: b"head",
                         };
-                        batch.put_and_keep(NEWEST, &key, &value, keep).unwrap();
+                        batch
+                            .put_with(NEWEST, &key, &value, Put::Keeping(keep))
+                            .unwrap();
                         let old = changed.insert((NEWEST, key), value).unwrap_or_default();
                         changed.insert((HISTORY, to), [b"head", &old[..]].concat());
                     }
@@ -256,12 +259,15 @@ fn random_changes_and_sweeps_lose_no_value() {
 fn a_vacuum_gathers_single_pages_to_make_room_for_the_values_at_the_end() {
     let bench = Bench::new(Compression::None);
     let keys = || (0..2048_u16).map(u16::to_be_bytes);
-    change(&*bench.store, |batch| {
-        keys().for_each(|key| batch.put_apart(PLAIN_TREE, &key, &[1; 100]).unwrap());
+    change(&bench.store, |batch| {
+        keys().for_each(|key| {
+            let apart = Put::Placed(Placement::Apart);
+            batch.put_with(PLAIN_TREE, &key, &[1; 100], apart).unwrap();
+        });
         keys().for_each(|key| batch.put(NEWEST, &key, &[2; 3000]).unwrap());
     });
     bench.store.checkpoint().unwrap();
-    change(&*bench.store, |batch| {
+    change(&bench.store, |batch| {
         for key in keys().filter(|key| key[1] % 12 != 0) {
             batch.delete(PLAIN_TREE, &key).unwrap();
         }

@@ -15,10 +15,10 @@ use super::header::StoredHeaders;
 use super::ledger::Ledger;
 use super::read::{Compressed, Shape};
 use super::sweep::Place;
-use super::{Compression, Engine, OWN_TREE};
+use super::{CompressedStore, Compression, Encoding, OWN_TREE, Put};
 use crate::backend::{
-    Applied, Batch, Bounds, Direction, Encoding, Entry, Headers, Keep, Peek, PeekVisitor, Read,
-    Result, Sums, TreeId, Visitor, put_with_copy,
+    Applied, Batch, BatchHint, Bounds, Direction, Entry, Headers, Keep, Peek, PeekVisitor,
+    Placement, Read, Result, Sums, TreeId, Visitor,
 };
 use crate::forward::forward;
 use crate::threads::{MutexGuard, lock};
@@ -37,9 +37,10 @@ pub(super) struct Writer {
     sweep: Option<Sweep>,
 }
 
-pub(super) struct CompressedBatch<'b> {
+/// A batch whose values are encoded on their way to the engine.
+pub(crate) struct CompressedBatch<'b> {
     store: Compressed<Box<dyn Batch + 'b>>,
-    engine: &'b Engine,
+    engine: &'b CompressedStore,
     writer: MutexGuard<'b, Writer>,
     /// `None` while the store has never had an encoded value.
     ledger: Option<Ledger>,
@@ -58,10 +59,7 @@ pub(super) struct CompressedBatch<'b> {
 }
 
 impl<'b> CompressedBatch<'b> {
-    pub(super) fn begin(engine: &'b Engine) -> Result<Self> {
-        if !engine.layer.damage.is_empty() {
-            engine.inner.suspect_damage();
-        }
+    pub(crate) fn begin(engine: &'b CompressedStore) -> Result<Self> {
         let inner = engine.inner.begin()?;
         let ledger = Ledger::load(&*inner)?;
         let mut batch = Self {
@@ -89,7 +87,7 @@ impl<'b> CompressedBatch<'b> {
             covers_encoded,
             plain: self.records.clone(),
         });
-        self.keeps_headers = self.store.inner.keep_headers(headers) && covers_encoded;
+        self.keeps_headers = self.store.inner.hint(BatchHint::Headers(headers)) && covers_encoded;
     }
 
     /// Notes that the store gets an encoded value. Returns the ledger.
@@ -261,6 +259,7 @@ impl<'b> CompressedBatch<'b> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Read for CompressedBatch<'_> {
     forward! { store:
         fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>>;
@@ -279,26 +278,45 @@ impl Read for CompressedBatch<'_> {
     }
 }
 
-impl Batch for CompressedBatch<'_> {
-    fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        self.replace(tree, key, value, None, None).map(drop)
+impl<'b> CompressedBatch<'b> {
+    /// Returns the engine's batch, whose values are encoded.
+    pub(crate) fn engine(&mut self) -> &mut (dyn Batch + 'b) {
+        &mut *self.store.inner
     }
 
-    fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        self.count_put();
-        let stored = self.alone(tree, &self.new_version(tree, value, None));
-        self.store.inner.put_near(tree, key, &stored)
-    }
-
-    fn put_apart(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        if !self.store.codec().skips(tree) {
-            return self.put(tree, key, value);
+    /// Returns false if the put is declined.
+    pub(crate) fn put(
+        &mut self,
+        tree: TreeId,
+        key: &[u8],
+        value: &[u8],
+        put: Put<'_>,
+    ) -> Result<bool> {
+        match put {
+            Put::Placed(Placement::Near) => {
+                self.count_put();
+                let stored = self.alone(tree, &self.new_version(tree, value, None));
+                put.make(self.engine(), tree, key, &stored)
+            }
+            Put::Placed(Placement::Apart) if self.store.codec().skips(tree) => {
+                put.make(self.engine(), tree, key, value)
+            }
+            Put::Plain | Put::Placed(Placement::Apart) => {
+                self.replace(tree, key, value, None, None)
+            }
+            Put::Keeping(keep) if !self.can_move(tree, &keep) => {
+                let kept = keep.value(self.get(tree, key)?);
+                self.replace(keep.tree, keep.key, &kept, None, None)?;
+                self.replace(tree, key, value, None, None)
+            }
+            Put::Keeping(keep) => self.replace(tree, key, value, Some(keep), None),
+            Put::Encoded(_, Some(keep)) if !self.can_move(tree, &keep) => Ok(false),
+            Put::Encoded(encoding, keep) => self.replace(tree, key, value, keep, Some(encoding)),
         }
-        self.store.inner.put_apart(tree, key, value)
     }
 
     /// Stores the versions of a key in a loaded history as deltas, as in its source.
-    fn append(&mut self, tree: TreeId, entries: &[Entry<'_>]) -> Result<()> {
+    pub(crate) fn append(&mut self, tree: TreeId, entries: &[Entry<'_>]) -> Result<()> {
         let mut start = 0;
         for (at, (key, value)) in entries.iter().enumerate() {
             if (self.predecessor(tree, value)).is_some_and(|(its_tree, _)| its_tree == tree) {
@@ -311,56 +329,19 @@ impl Batch for CompressedBatch<'_> {
         self.append_alone(tree, &entries[start..])
     }
 
-    fn put_and_keep(
-        &mut self,
-        tree: TreeId,
-        key: &[u8],
-        value: &[u8],
-        keep: Keep<'_>,
-    ) -> Result<()> {
-        if !self.can_move(tree, &keep) {
-            return put_with_copy(self, tree, key, value, keep);
-        }
-        self.replace(tree, key, value, Some(keep), None).map(drop)
-    }
-
-    fn put_encoded(
-        &mut self,
-        tree: TreeId,
-        key: &[u8],
-        value: &[u8],
-        keep: Option<Keep<'_>>,
-        encoding: Encoding<'_>,
-    ) -> Result<bool> {
-        if keep.is_some_and(|keep| !self.can_move(tree, &keep)) {
-            return Ok(false);
-        }
-        self.replace(tree, key, value, keep, Some(encoding))
-    }
-
-    fn keep_headers(&mut self, headers: Arc<dyn Headers>) -> bool {
-        self.records = Some(headers);
-        self.name_headers();
-        self.keeps_headers
-    }
-
-    fn delete(&mut self, tree: TreeId, key: &[u8]) -> Result<bool> {
+    pub(crate) fn delete(&mut self, tree: TreeId, key: &[u8]) -> Result<bool> {
         self.count_dropped(self.shape_of_dropped(tree, key, 0));
         self.store.inner.delete(tree, key)
     }
 
-    fn delete_range(&mut self, tree: TreeId, bounds: Bounds<'_>) -> Result<u64> {
+    pub(crate) fn delete_range(&mut self, tree: TreeId, bounds: Bounds<'_>) -> Result<u64> {
         if self.may_have_delta(tree) {
             self.count_dropped_bytes(self.delta_bytes_in(tree, bounds));
         }
         self.store.inner.delete_range(tree, bounds)
     }
 
-    fn vacuum_step(&mut self) -> Result<bool> {
-        self.sweep_or_vacuum()
-    }
-
-    fn publish(self: Box<Self>, applied: Applied) -> Result<()> {
+    pub(crate) fn publish(self, applied: Applied) -> Result<()> {
         let Self {
             mut store,
             engine,
@@ -370,7 +351,7 @@ impl Batch for CompressedBatch<'_> {
             place,
             removed_bases,
             ..
-        } = *self;
+        } = self;
         let ended = place.as_ref().filter(|it| it.is_end());
         if let Some((place, ledger)) = ended.zip(ledger.as_mut()) {
             place.settle(ledger);
@@ -391,43 +372,31 @@ impl Batch for CompressedBatch<'_> {
         Ok(())
     }
 
-    fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool) {
-        // A peek must decompress an LZ4 value, so it needs the whole value. A `Kv`, which has a
-        // tag, is exempt: its values have no record header, so a peek needs only their length.
-        let codec = self.store.codec();
-        let whole = whole || codec.compression == Compression::Lz4 && codec.tag.is_none();
-        self.store.inner.read_ahead(tree, keys, whole);
+    pub(crate) fn hint(&mut self, mut hint: BatchHint<'_>) -> bool {
+        match &mut hint {
+            BatchHint::Prefetch { .. } => {}
+            BatchHint::ReadAhead { whole, .. } => {
+                // A peek must decompress an LZ4 value, so it needs the whole value. A `Kv`, which has a
+                // tag, is exempt: its values have no record header, so a peek needs only their length.
+                let codec = self.store.codec();
+                *whole |= codec.compression == Compression::Lz4 && codec.tag.is_none();
+            }
+            BatchHint::Headers(headers) => {
+                self.records = Some(Arc::clone(headers));
+                self.name_headers();
+                return self.keeps_headers;
+            }
+        }
+        self.store.inner.hint(hint)
     }
 
-    fn keeps_without_copy(&self, length: usize) -> bool {
-        // A copy of a compressed value would be compressed again.
-        let may_be_encoded = self.ledger.is_some() && length >= MIN_DELTA_BYTES;
-        may_be_encoded || self.store.inner.keeps_without_copy(length)
+    /// Returns whether a stored value of `length` plain bytes may be encoded.
+    pub(crate) fn may_be_encoded(&self, length: usize) -> bool {
+        self.ledger.is_some() && length >= MIN_DELTA_BYTES
     }
 
-    fn prefetch(&self, tree: TreeId, keys: &[&[u8]]) {
-        self.store.inner.prefetch(tree, keys);
-    }
-
-    fn reserve(&mut self, bytes: usize) -> Result<()> {
-        self.store.inner.reserve(bytes)
-    }
-
-    fn prefer_speed(&mut self) {
+    pub(crate) fn prefer_speed(&mut self) {
         let may_hurry = self.store.codec().compression == Compression::Delta;
-        self.is_hurried = may_hurry && !self.engine.inner.lacks_room();
-        self.store.inner.prefer_speed();
-    }
-
-    fn outdate_lost(&mut self) {
-        self.store.inner.outdate_lost();
-    }
-
-    fn discard_lost(&mut self, tree: TreeId, key: &[u8]) -> Result<()> {
-        self.store.inner.discard_lost(tree, key)
-    }
-
-    fn use_reserve(&mut self) {
-        self.store.inner.use_reserve();
+        self.is_hurried = may_hurry && !self.engine.inner.space().lacks_room();
     }
 }

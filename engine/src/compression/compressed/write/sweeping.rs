@@ -8,7 +8,7 @@ use crate::backend::{Read, Result, TreeId, Unerased, VacuumExtent};
 use crate::compression::compressed::bases::{self, BaseId};
 use crate::compression::compressed::read::Shape;
 use crate::compression::compressed::sweep::{Findings, Marks, Place};
-use crate::compression::compressed::{Compression, Engine, OWN_TREE, shared_bases};
+use crate::compression::compressed::{CompressedStore, Compression, OWN_TREE, shared_bases};
 use crate::threads::lock;
 use crate::tuning::{MAX_SWEEP_STEP_PUTS, SWEEP_SPARE_BYTES, SWEEP_STEP_ENTRIES};
 
@@ -29,7 +29,7 @@ pub(super) struct Sweep {
 
 impl Writer {
     /// Records the progress that a published batch has made, and finishes the sweep at its end.
-    pub(super) fn advance_sweep(&mut self, engine: &Engine, place: Place) {
+    pub(super) fn advance_sweep(&mut self, engine: &CompressedStore, place: Place) {
         if !place.is_end() {
             if let Some(sweep) = &mut self.sweep {
                 sweep.place = place;
@@ -70,7 +70,7 @@ impl CompressedBatch<'_> {
 
     /// Runs a step of the sweep, or of the engine's vacuum if there is no sweep. Returns whether
     /// there is more to do.
-    pub(super) fn sweep_or_vacuum(&mut self) -> Result<bool> {
+    pub(crate) fn sweep_or_vacuum(&mut self) -> Result<bool> {
         self.begin_sweep();
         let Some(sweep) = &mut self.writer.sweep else {
             return self.store.inner.vacuum_step();
@@ -99,13 +99,13 @@ impl CompressedBatch<'_> {
             place.adds_headers &= self.encode_again(tree, &key, shape)?;
         }
         for id in unused {
-            self.store.inner.use_reserve();
+            self.store.inner.upkeep().use_reserve();
             self.store.inner.delete(OWN_TREE, &bases::key_of(id))?;
             self.store.layer.cache.remove(id);
             self.removed_bases += 1;
         }
         for key in unused_shared.into_iter().flat_map(shared_bases::keys_of) {
-            self.store.inner.use_reserve();
+            self.store.inner.upkeep().use_reserve();
             self.removed_bases += u64::from(self.store.inner.delete(OWN_TREE, &key)?);
         }
         let has_ended = place.is_end();
@@ -126,7 +126,7 @@ impl CompressedBatch<'_> {
         if is_needed || shared.entries == 0 {
             return Ok(shared.bytes);
         }
-        inner.use_reserve();
+        inner.upkeep().use_reserve();
         self.removed_bases += inner.delete_range(OWN_TREE, shared_bases::KEYS)?;
         Ok(0)
     }
@@ -139,7 +139,12 @@ impl CompressedBatch<'_> {
             Err(error) if error.is_damage() => return Ok(self.leave_stale(shape, Unerased::Damage)),
             Err(error) => return Err(error),
         };
-        match self.store.inner.reserve(value.len() + SWEEP_SPARE_BYTES) {
+        match self
+            .store
+            .inner
+            .upkeep()
+            .reserve(value.len() + SWEEP_SPARE_BYTES)
+        {
             Err(error) if error.is_no_space() => {
                 return Ok(self.leave_stale(shape, Unerased::NoRoom));
             }
@@ -171,7 +176,7 @@ impl CompressedBatch<'_> {
     /// Begins a sweep if one is requested, and none is under way.
     fn begin_sweep(&mut self) {
         let mut sweeps = lock(&self.engine.sweeps);
-        if sweeps.awaits_round && !self.engine.inner.vacuums() {
+        if sweeps.awaits_round && !self.engine.inner.space().vacuums() {
             sweeps.awaits_round = false;
             sweeps.is_requested = true;
             sweeps.then_vacuum = true;

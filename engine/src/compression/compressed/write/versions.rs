@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::CompressedBatch;
-use crate::backend::{Encoding, Keep, Peek, Result, TreeId};
+use crate::backend::{Keep, Peek, Placement, Result, TreeId};
+use crate::compression::compressed::Encoding;
 use crate::compression::compressed::bases::{self, BaseId, NO_BASE};
 use crate::compression::compressed::form::{self, Body, Delta, ESCAPED};
 use crate::compression::compressed::read::Shape;
@@ -96,7 +97,8 @@ impl CompressedBatch<'_> {
                 self.promote(&offer, &stored)?;
                 if let Some(keep) = keep {
                     let head = form::headed(keep.head).unwrap_or_default();
-                    (self.store.inner).put_near(keep.tree, keep.key, &[head, former].concat())?;
+                    let kept = [head, former].concat();
+                    (self.store.inner).put_placed(keep.tree, keep.key, &kept, Placement::Near)?;
                 }
                 return Ok(true);
             }

@@ -5,11 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::json;
-use varve_engine::backend::Backend;
 use varve_engine::btree::inspect::Inspector;
 use varve_engine::btree::{Btree, Options};
-use varve_engine::compression::compressed;
 use varve_engine::disk::frozen::FrozenDisk;
+use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{MvccError, Store, is_outdated};
 use varve_engine::wal::inspect;
 use varve_raft::inspect::summary;
@@ -81,7 +80,7 @@ fn check_store(target: &InspectTarget, has_revisions: bool, note: &mut Note<'_>)
     }
     let opened = Btree::open(&FrozenDisk::new(), path, Options { map_bytes: 0 });
     let checked = opened.and_then(|store| {
-        let store = compressed::wrap_to_check(Arc::new(store), has_revisions)?;
+        let store = LayeredStore::to_check(Arc::new(store), has_revisions)?;
         Ok((store.check()?, store))
     });
     let (report, store) = match checked {
@@ -106,8 +105,8 @@ fn check_store(target: &InspectTarget, has_revisions: bool, note: &mut Note<'_>)
     Ok(())
 }
 
-fn check_revisions(store: Arc<dyn Backend>) -> Result<String, MvccError> {
-    if is_outdated(&*store)? {
+fn check_revisions(store: LayeredStore) -> Result<String, MvccError> {
+    if is_outdated(&store)? {
         return Ok("an earlier release wrote them; the next start upgrades and checks them".into());
     }
     let base_bytes = store.value_stats().base_bytes;

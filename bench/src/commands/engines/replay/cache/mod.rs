@@ -16,6 +16,7 @@ use std::path::Path;
 use serde_json::json;
 use varve_engine::backend::{self, Options};
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::layered::LayeredStore;
 use varve_harness::files::{temporary_folder, write_json};
 use varve_harness::{Error, Result};
 
@@ -45,8 +46,8 @@ pub(super) fn prepare(
         scratch.path(),
         &Options::default(),
     );
-    let store = store.map_err(model::failed)?;
-    let mut model = CacheModel::new(&*store, folder)?;
+    let store = LayeredStore::from(store.map_err(model::failed)?);
+    let mut model = CacheModel::new(&store, folder)?;
     let mut reader = CsvReader::new(input, columns);
     let bad_line = |why| Error::Usage(format!("{name}: {why}"));
     while let Some(request) = reader.next_request().map_err(bad_line)? {

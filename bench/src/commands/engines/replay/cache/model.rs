@@ -12,7 +12,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use varve_engine::backend::{Applied, Backend, BackendError, Batch, Direction, TreeId};
+use varve_engine::backend::{Applied, BackendError, Direction, TreeId};
+use varve_engine::layered::{LayeredBatch, LayeredStore, Put};
 use varve_harness::{Error, Result};
 
 use super::csv::{CacheOp, CacheRequest};
@@ -92,8 +93,8 @@ pub(super) fn failed(error: BackendError) -> Error {
 }
 
 pub(super) struct CacheModel<'s> {
-    store: &'s dyn Backend,
-    batch: Option<Box<dyn Batch + 's>>,
+    store: &'s LayeredStore,
+    batch: Option<LayeredBatch<'s>>,
     changes: u64,
     tape: TapeWriter,
     first_time: Option<Duration>,
@@ -105,7 +106,7 @@ pub(super) struct CacheModel<'s> {
 
 impl<'s> CacheModel<'s> {
     /// Returns a model that keeps its state in an empty `store`, and writes tapes to `folder`.
-    pub(super) fn new(store: &'s dyn Backend, folder: &Path) -> Result<Self> {
+    pub(super) fn new(store: &'s LayeredStore, folder: &Path) -> Result<Self> {
         Ok(Self {
             store,
             batch: None,
@@ -232,7 +233,8 @@ impl<'s> CacheModel<'s> {
         }
         if let Some(new) = new {
             batch
-                .put_near(DEADLINES, new.as_flattened(), key)
+                .put_with(DEADLINES, new.as_flattened(), key, Put::NEAR)
+                .map(drop)
                 .map_err(failed)?;
         }
         Ok(KeyState { deadline, ..state })
@@ -255,9 +257,9 @@ impl<'s> CacheModel<'s> {
         self.save(key, state)
     }
 
-    fn batch(&mut self) -> Result<&mut (dyn Batch + 's)> {
+    fn batch(&mut self) -> Result<&mut LayeredBatch<'s>> {
         let batch = self.batch.take().map_or_else(|| self.store.begin(), Ok);
-        Ok(&mut **self.batch.insert(batch.map_err(failed)?))
+        Ok(self.batch.insert(batch.map_err(failed)?))
     }
 
     fn load(&mut self, key: &[u8]) -> Result<Option<KeyState>> {
@@ -268,7 +270,8 @@ impl<'s> CacheModel<'s> {
     fn save(&mut self, key: &[u8], state: KeyState) -> Result<()> {
         let bytes = state.encode();
         self.batch()?
-            .put_near(KEYS, key, bytes.as_flattened())
+            .put_with(KEYS, key, bytes.as_flattened(), Put::NEAR)
+            .map(drop)
             .map_err(failed)?;
         self.changes += 1;
         let is_full = self.changes.is_multiple_of(CHANGES_PER_BATCH);
@@ -338,7 +341,7 @@ mod tests {
     /// Each request is written as "time operation size TTL".
     fn calls(requests: &str, tape: Tape) -> String {
         let folder = tempfile::tempdir().unwrap();
-        let store = Memory::new();
+        let store = LayeredStore::from(std::sync::Arc::new(Memory::new()));
         let mut model = CacheModel::new(&store, folder.path()).unwrap();
         for request in requests.split(", ") {
             let it: Vec<_> = request.split(' ').collect();

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use varve_engine::backend::{Batch, Read, Snapshot, TreeId};
+use varve_engine::backend::{Read, Snapshot, TreeId};
+use varve_engine::layered::LayeredBatch;
 use varve_harness::Result;
 
 use super::model::CacheSummary;
@@ -35,7 +36,7 @@ pub(in super::super) struct CachePlayer<'t, 'b> {
 struct Round<'b> {
     begun: Option<Instant>,
     snapshot: Option<Arc<dyn Snapshot>>,
-    batch: Option<Box<dyn Batch + 'b>>,
+    batch: Option<LayeredBatch<'b>>,
     put_bytes: u64,
 }
 

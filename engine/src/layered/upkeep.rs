@@ -3,36 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Backend, VacuumExtent};
+use super::LayeredStore;
+use crate::backend::VacuumExtent;
 use crate::tuning::{
     FREEING_CHECKPOINT_FACTOR, FREEING_CHECKPOINT_INTERVAL, VACUUM_BACKOFF_DOUBLINGS,
     VACUUM_CHECK_INTERVAL,
 };
-
-/// The reason why a checkpoint is due.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum CheckpointReason {
-    /// The WAL is long, and larger than the pages that the checkpoint would rewrite.
-    LongLog,
-    /// The WAL has reached its size limit.
-    FullLog,
-    /// The checkpoint interval has elapsed.
-    Time,
-    /// A vacuum can only continue after a checkpoint.
-    Vacuum,
-    /// Background maintenance has dirtied many pages, which the size of the log does not reflect.
-    UnloggedPages,
-    /// Many replaced pages or emptied segments become free with a checkpoint.
-    HeldPages,
-    /// Dirty pages cause memory pressure in a store that is larger than the memory.
-    DirtyPages,
-    /// The storage engine requests a checkpoint without giving a reason.
-    Engine,
-    /// The next start would depend on bytes that may be damaged: a log record, a page of the free
-    /// map, or a value that later writes have replaced.
-    Damage,
-}
 
 /// Decides when a checkpoint that only frees pages would hardly slow down writers. The checkpoint
 /// thread owns it.
@@ -86,7 +62,7 @@ pub struct Upkeep {
 impl Upkeep {
     /// Starts a vacuum if one is worthwhile, and returns whether a vacuum is running. `idle` says
     /// that nothing was written for a while.
-    pub fn is_vacuum_on(&mut self, backend: &dyn Backend, now: Instant, idle: bool) -> bool {
+    pub fn is_vacuum_on(&mut self, backend: &LayeredStore, now: Instant, idle: bool) -> bool {
         if backend.vacuums() {
             self.last_look = Some(now);
             return true;
@@ -120,7 +96,7 @@ struct Sizes {
 }
 
 impl Sizes {
-    fn of(backend: &dyn Backend) -> Self {
+    fn of(backend: &LayeredStore) -> Self {
         let values = backend.value_stats();
         Self {
             file_bytes: backend.stats().file_bytes,
@@ -142,7 +118,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;
-    use crate::backend::{Applied, Batch, Result, Snapshot, Stats, ValueStats};
+    use crate::backend::{Applied, Backend, Batch, Result, Snapshot, Space, Stats, ValueStats};
     use crate::engines::memory::Memory;
     use crate::forward::forward;
 
@@ -163,6 +139,19 @@ mod tests {
             fn durable(&self) -> Applied;
         }
 
+        fn stats(&self) -> Stats {
+            Stats {
+                file_bytes: self.file_bytes.load(Ordering::Relaxed),
+                ..Stats::default()
+            }
+        }
+
+        fn space(&self) -> &dyn Space {
+            self
+        }
+    }
+
+    impl Space for Wasteful {
         fn wants_vacuum(&self, _idle: bool) -> bool {
             true
         }
@@ -173,27 +162,21 @@ mod tests {
                 ..ValueStats::default()
             }
         }
-
-        fn stats(&self) -> Stats {
-            Stats {
-                file_bytes: self.file_bytes.load(Ordering::Relaxed),
-                ..Stats::default()
-            }
-        }
     }
 
     #[test]
     fn the_pause_between_vacuums_doubles_until_one_frees_space() {
-        let backend = Wasteful {
+        let backend = Arc::new(Wasteful {
             store: Memory::new(),
             file_bytes: AtomicU64::new(2),
             removed_bases: AtomicU64::new(0),
-        };
+        });
+        let store = LayeredStore::from(Arc::clone(&backend));
         let start = Instant::now();
         let mut upkeep = Upkeep::default();
         let mut starts_in = |seconds: std::ops::Range<u64>| -> Vec<u64> {
             let at = |second| start + Duration::from_secs(second);
-            let starts = seconds.filter(|it| upkeep.is_vacuum_on(&backend, at(*it), true));
+            let starts = seconds.filter(|it| upkeep.is_vacuum_on(&store, at(*it), true));
             starts.collect()
         };
         assert_eq!(starts_in(0..192), [1, 3, 7, 15, 31, 63, 127, 191]);

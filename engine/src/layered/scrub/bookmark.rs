@@ -43,7 +43,7 @@ pub(super) struct Place {
     /// first.
     pub(super) lsn: Option<Lsn>,
     /// The storage engine's opaque cursor for resuming its scrub, from
-    /// [`Backend::scrub_position`](crate::backend::Backend::scrub_position).
+    /// The position of [`Scrub::scrub_step`](crate::backend::Scrub::scrub_step).
     pub(super) position: Vec<u8>,
 }
 

@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use varve_types::{Command, opcode};
 
-use super::{Batch, TreeId};
+use super::LayeredBatch;
+use crate::backend::{BatchHint, TreeId};
 
 /// Number of commands whose keys are prefetched into the CPU cache at a time. It is about the number
 /// of cache misses that a core can have outstanding.
@@ -41,16 +42,23 @@ impl<'a, I: Iterator<Item = (u8, &'a [u8])>> Lookahead<'a, I> {
 
     /// Prefetches the entries of `tree` that upcoming commands need. Must be called before each
     /// command. With `whole`, also reads their whole values ahead.
-    pub fn step(&mut self, batch: &mut dyn Batch, tree: TreeId, whole: bool) {
+    pub fn step(&mut self, batch: &mut LayeredBatch<'_>, tree: TreeId, whole: bool) {
         let next = self.advance();
         if next.start == 0 && !next.is_empty() {
-            batch.read_ahead(tree, &self.keys, whole);
+            let keys = &self.keys;
+            batch.hint(BatchHint::ReadAhead { tree, keys, whole });
             if !whole && !self.whole.is_empty() {
-                batch.read_ahead(tree, &self.whole, true);
+                let keys = &self.whole;
+                batch.hint(BatchHint::ReadAhead {
+                    tree,
+                    keys,
+                    whole: true,
+                });
             }
         }
         if !next.is_empty() {
-            batch.prefetch(tree, &self.keys[next]);
+            let keys = &self.keys[next];
+            batch.hint(BatchHint::Prefetch { tree, keys });
         }
     }
 

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use super::ScrubStep;
 use crate::backend::{
-    Backend, BackendError, Direction, MAX_TREES, Result, Snapshot, TreeId, break_if,
+    BackendError, Direction, MAX_TREES, Read, Result, Snapshot, TreeId, break_if,
 };
+use crate::layered::LayeredStore;
 
 /// Returns the checksum that the entries of a snapshot must have.
 pub type Checksums = fn(Arc<dyn Snapshot>) -> Result<EntryChecksum>;
@@ -16,7 +17,7 @@ pub type Checksums = fn(Arc<dyn Snapshot>) -> Result<EntryChecksum>;
 /// Entries with a common checksum: the sum of their hashes, modulo 2^128.
 pub struct EntryChecksum {
     /// The snapshot whose entries the checksum covers.
-    pub entries: Arc<dyn Snapshot>,
+    pub entries: Arc<dyn Read + Send + Sync>,
     /// Returns the hash of a key and its value.
     pub hash: fn(TreeId, &[u8], &[u8]) -> u128,
     /// The expected checksum: the wrapping sum of the hashes of all entries.
@@ -44,7 +45,7 @@ pub(super) struct EntryScan {
 }
 
 impl EntryScan {
-    pub(super) fn begin(backend: &dyn Backend, checksums: Checksums) -> Result<Self> {
+    pub(super) fn begin(backend: &LayeredStore, checksums: Checksums) -> Result<Self> {
         Ok(Self {
             engine: backend.name(),
             expected: checksums(backend.scrub_snapshot()?)?,

@@ -6,11 +6,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::{EntryChecksum, Scrubber};
-use crate::backend::{Applied, Backend, TreeId};
+use crate::backend::{Applied, TreeId};
 use crate::btree::{Btree, Options};
-use crate::compression::compressed::{self, Compression};
+use crate::compression::compressed::Compression;
 use crate::disk::{Disk, OpenMode, SimDisk};
 use crate::engines::memory::Memory;
+use crate::layered::LayeredStore;
 use crate::tuning::SCRUB_MIN_STEP_INTERVAL;
 use crate::wal::{Group, Identity, Wal, WalConfig};
 
@@ -21,7 +22,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// A store, a log and their scrubber, which the test drives step by step.
 struct Process {
-    store: Arc<dyn Backend>,
+    store: LayeredStore,
     wal: Wal,
     scrubber: Scrubber,
 }
@@ -45,14 +46,14 @@ impl Process {
         let visit = &mut |_, _, _: &[u8]| ();
         let opened = Wal::open_from(50 * 4096, disk.clone(), log, config, identity, visit);
         Self {
-            store: Arc::new(store),
+            store: Arc::new(store).into(),
             wal: opened.unwrap().0,
             scrubber: Scrubber::new(DAY).unwrap().with_bookmark(disk, log),
         }
     }
 
     fn step(&mut self) -> Duration {
-        self.scrubber.step(&*self.store, &self.wal.reader())
+        self.scrubber.step(&self.store, &self.wal.reader())
     }
 
     /// Runs the scrub to the end of the scrub pass. Returns the longest pause within the pass.
@@ -165,7 +166,7 @@ fn damage_that_a_read_finds_in_scrubbed_data_is_found_again_after_a_restart() {
 fn a_checksum_mismatch_over_all_entries_makes_the_scrub_run_unthrottled_after_a_restart() {
     let disk = filled_disk();
     let mut process = Process::start(&disk);
-    process.store = Arc::new(Memory::new());
+    process.store = Arc::new(Memory::new()).into();
     process.scrubber = process.scrubber.with_checksums(|entries| {
         let hash = |_, _: &[u8], _: &[u8]| 0;
         let sum = 1;
@@ -183,20 +184,25 @@ fn a_checksum_mismatch_over_all_entries_makes_the_scrub_run_unthrottled_after_a_
 
 #[test]
 fn a_store_uses_no_older_base_after_a_scrub_of_its_entries_has_found_damage() {
-    let put = |store: &dyn Backend, tree, key: &[u8], value: &[u8]| {
+    let put = |store: &LayeredStore, tree, key: &[u8], value: &[u8]| {
         let mut batch = store.begin().unwrap();
         batch.put(TreeId(tree), key, value).unwrap();
         batch.publish(Applied::default()).unwrap();
     };
     let engine = Arc::new(Memory::new());
     let mut process = Process::start(&filled_disk());
-    process.store = compressed::wrap(engine.clone(), Compression::Dense).unwrap();
-    (0..2).for_each(|_| put(&*process.store, 1, b"key", &value(0)));
-    put(&*engine, 7, b"f\0\0\0\0\0\0\0\x01", b"not the first base");
+    process.store = LayeredStore::new(engine.clone(), Compression::Dense).unwrap();
+    (0..2).for_each(|_| put(&process.store, 1, b"key", &value(0)));
+    put(
+        &engine.clone().into(),
+        7,
+        b"f\0\0\0\0\0\0\0\x01",
+        b"not the first base",
+    );
     process.finish_pass();
     assert_eq!(process.damaged_places(), 1);
-    put(&*process.store, 1, b"key", &value(0));
-    let reopened = compressed::wrap(engine, Compression::Dense).unwrap();
+    put(&process.store, 1, b"key", &value(0));
+    let reopened = LayeredStore::new(engine, Compression::Dense).unwrap();
     let snapshot = reopened.snapshot().unwrap();
     assert_eq!(snapshot.get(TreeId(1), b"key").unwrap().unwrap(), value(0));
 }

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow, RangeBounds};
 
-use super::{Backend, Bounds, Direction, KeySpan, Listed, Read, Result, TreeId};
+use super::LayeredStore;
+use crate::backend::{Bounds, Direction, KeySpan, Listed, Read, Result, TreeId};
 
 /// Returns the possible keys of each damaged page of `tree`, in order. Reads all its leaves.
-pub(crate) fn lost_spans(backend: &dyn Backend, tree: TreeId) -> Result<Vec<KeySpan>> {
+pub(crate) fn lost_spans(backend: &LayeredStore, tree: TreeId) -> Result<Vec<KeySpan>> {
     let mut spans = Vec::new();
     backend.list_keys(tree, &mut |listed| {
         if let Listed::Lost(span) = listed {
@@ -20,7 +21,7 @@ pub(crate) fn lost_spans(backend: &dyn Backend, tree: TreeId) -> Result<Vec<KeyS
 /// Returns the keys within `bounds` in an open `batch` of `backend`, except for those of damaged
 /// pages. Reads all leaves of `tree`.
 pub(crate) fn keys_around(
-    backend: &dyn Backend,
+    backend: &LayeredStore,
     batch: &(impl Read + ?Sized),
     tree: TreeId,
     bounds: Bounds<'_>,

@@ -6,7 +6,7 @@
 //! errors by scrubbing.)
 //!
 //! [`Scrubber`] makes passes over store and log. It needs a thread of its own, because a step waits for
-//! the disk. An engine without [a scrub of its own](Backend::scrub_step) has all its entries read.
+//! the disk. An engine without [a scrub of its own](crate::backend::Scrub::scrub_step) has all its entries read.
 //!
 //! Invariants:
 //! 1. A pass finishes within its interval if the disk is fast enough: each pause is a share of the
@@ -20,7 +20,6 @@
 //!    clears the bookmark.
 
 mod bookmark;
-mod damage;
 mod entries;
 #[cfg(test)]
 mod tests;
@@ -32,7 +31,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use self::bookmark::{Bookmark, BookmarkFile, Place};
 use self::entries::EntryScan;
-use super::{Backend, BackendError, Result};
+use super::LayeredStore;
+use crate::backend::{BackendError, Damage, DamageLog, Result, ScrubStep};
 use crate::disk::Disk;
 use crate::job::JobStatus;
 use crate::threads::{Mutex, lock};
@@ -43,20 +43,7 @@ use crate::tuning::{
 use crate::wal::{LogScrub, LogScrubStep, WalReader};
 
 pub use bookmark::BOOKMARK_FILE;
-pub use damage::Damage;
-pub(crate) use damage::DamageLog;
 pub use entries::{Checksums, EntryChecksum};
-
-/// The result of one scrub step.
-#[derive(Debug, Default)]
-pub struct ScrubStep {
-    /// Bytes read.
-    pub read_bytes: u64,
-    /// Whether the scrub has reached the end of the store. The next call then starts a new pass.
-    pub is_finished: bool,
-    /// One error for each corruption or failed read that this scrub step found.
-    pub damage: Vec<BackendError>,
-}
 
 /// The progress of the background scrub, for metrics.
 #[derive(Debug, Default)]
@@ -95,7 +82,7 @@ impl ScrubStats {
         self.log_damage.damage()
     }
 
-    /// Returns the damage that [`Backend::damage`] does not report: damage in the log, and in the
+    /// Returns the damage that [`Scrub::damage`](crate::backend::Scrub::damage) does not report: damage in the log, and in the
     /// store of an engine without a scrub of its own.
     pub fn damage(&self) -> Damage {
         self.entry_damage.damage().and(self.log_damage())
@@ -208,9 +195,9 @@ impl Scrubber {
         Self { checksums, ..self }
     }
 
-    /// Calls [`Backend::suspect_damage`] if the bookmark tells of damage. Call it before the first
+    /// Calls [`LayeredStore::suspect_damage`] if the bookmark tells of damage. Call it before the first
     /// write, which includes the replay of the log.
-    pub fn warn_of_known_damage(&self, backend: &dyn Backend) {
+    pub fn warn_of_known_damage(&self, backend: &LayeredStore) {
         if self.is_rechecking {
             backend.suspect_damage();
         }
@@ -230,7 +217,7 @@ impl Scrubber {
     }
 
     /// Makes a scrub step. Returns how long to wait before the next one.
-    pub fn step(&mut self, backend: &dyn Backend, wal: &WalReader) -> Duration {
+    pub fn step(&mut self, backend: &LayeredStore, wal: &WalReader) -> Duration {
         if let Some(place) = self.suspect.take() {
             self.read_again(place, backend, wal);
         }
@@ -269,7 +256,7 @@ impl Scrubber {
 
     /// Rereads the position where corruption was found earlier. Bytes and errors are not counted
     /// here, because the pass that follows counts them.
-    fn read_again(&self, place: Place, backend: &dyn Backend, wal: &WalReader) {
+    fn read_again(&self, place: Place, backend: &LayeredStore, wal: &WalReader) {
         if let Some(lsn) = place.lsn {
             // Even with an unlimited budget, the step reads only this one log segment.
             let step = LogScrub::from_segment_of(lsn).step(wal, u64::MAX);
@@ -282,7 +269,7 @@ impl Scrubber {
     }
 
     /// Reads about `budget` bytes in the current stage, and goes on to the next stage at its end.
-    fn read(&mut self, backend: &dyn Backend, wal: &WalReader, budget: u64) -> ScrubStep {
+    fn read(&mut self, backend: &LayeredStore, wal: &WalReader, budget: u64) -> ScrubStep {
         let step = match &mut self.stage {
             Stage::Store => {
                 if let Some(position) = self.resume_at.take() {
@@ -301,7 +288,7 @@ impl Scrubber {
         self.after_store_step(backend, step)
     }
 
-    fn begin_scan(&mut self, backend: &dyn Backend) -> ScrubStep {
+    fn begin_scan(&mut self, backend: &LayeredStore) -> ScrubStep {
         let scan = EntryScan::begin(backend, self.checksums);
         let begun = scan.map(|scan| self.stage = Stage::Entries(scan));
         self.after_store_step(backend, begun.map(|()| ScrubStep::default()))
@@ -309,7 +296,7 @@ impl Scrubber {
 
     /// Advances to the log stage if the store has been read completely, or if its entries cannot be
     /// read.
-    fn after_store_step(&mut self, backend: &dyn Backend, step: Result<ScrubStep>) -> ScrubStep {
+    fn after_store_step(&mut self, backend: &LayeredStore, step: Result<ScrubStep>) -> ScrubStep {
         let mut step = step.unwrap_or_else(|error| self.failed(backend, error));
         if std::mem::take(&mut step.is_finished) {
             self.stage = Stage::Log(LogScrub::default());
@@ -318,7 +305,7 @@ impl Scrubber {
     }
 
     /// Converts the error of an entry scan into that scan's final step.
-    fn failed(&mut self, backend: &dyn Backend, error: BackendError) -> ScrubStep {
+    fn failed(&mut self, backend: &LayeredStore, error: BackendError) -> ScrubStep {
         let mut step = ScrubStep {
             is_finished: true,
             ..ScrubStep::default()
@@ -364,7 +351,7 @@ impl Scrubber {
         self.stats.job.expect_by(self.began + self.interval);
     }
 
-    fn save_bookmark(&self, backend: &dyn Backend) {
+    fn save_bookmark(&self, backend: &LayeredStore) {
         if self.has_gap || self.is_rechecking {
             return;
         }
@@ -388,7 +375,7 @@ impl Scrubber {
 
 /// Runs one step of the engine's own scrub. If the step finds corruption, saves the position where
 /// it started.
-fn store_step(backend: &dyn Backend, budget: u64, stats: &ScrubStats) -> ScrubStep {
+fn store_step(backend: &LayeredStore, budget: u64, stats: &ScrubStats) -> ScrubStep {
     let position = backend.scrub_position();
     let step = backend.scrub_step(budget);
     if !step.damage.is_empty() {
