@@ -43,6 +43,19 @@
 //! sync](db::Transaction::commit_unsynced). A store is open for one writing
 //! process, or for any number that [only read](Db::open_read_only). The crate runs on Linux only.
 //!
+//! # Features
+//!
+//! [`Kv`] needs no feature. With `default-features = false` the crate builds sooner, and without a
+//! compiler for C. An open that needs a missing feature fails with its name, and changes nothing.
+//!
+//! | default feature | adds |
+//! |---|---|
+//! | `revisions` | [`Db`] |
+//! | `codecs` | [compressed](backend::Compression) values |
+//! | `libraries` | engines in C |
+//! | `conformance` | the test suite for engines |
+//! | `simulation`, `traces` | a simulated disk and recordings of an engine's calls, for Varve's own tests and benchmarks |
+//!
 //! # A failing disk raises SIGBUS
 //!
 //! The default engine maps its file into memory. So the kernel reports some failures with the
@@ -75,6 +88,18 @@
 //!
 //! `FORMAT.md` describes the files, and `ENGINES.md` how to write a storage engine.
 #![warn(clippy::missing_errors_doc)]
+// Some helpers and limits serve only the code behind a feature.
+#![cfg_attr(
+    not(all(
+        feature = "revisions",
+        feature = "codecs",
+        feature = "conformance",
+        feature = "libraries",
+        feature = "simulation",
+        feature = "traces"
+    )),
+    allow(dead_code, unused_imports)
+)]
 
 /// Implements `Debug` with the name of a type, and the values of some of its methods.
 macro_rules! debug {
@@ -98,6 +123,7 @@ pub mod btree;
 pub mod buckets;
 #[doc(hidden)]
 pub mod compression;
+#[cfg(feature = "conformance")]
 #[doc(hidden)]
 pub mod conformance;
 pub mod db;
@@ -111,6 +137,7 @@ pub mod job;
 pub mod layered;
 #[doc(hidden)]
 pub mod mutations;
+#[cfg(feature = "revisions")]
 #[doc(hidden)]
 pub mod mvcc;
 #[doc(hidden)]
@@ -120,6 +147,7 @@ pub mod random;
 mod sync;
 mod task;
 mod threads;
+#[cfg(feature = "traces")]
 #[doc(hidden)]
 pub mod trace;
 mod tuning;
@@ -127,7 +155,9 @@ mod varint;
 #[doc(hidden)]
 pub mod wal;
 
-pub use db::{Db, Kv};
+#[cfg(feature = "revisions")]
+pub use db::Db;
+pub use db::Kv;
 /// Requests, responses and errors, as the methods of this crate take and return them.
 pub use varve_types as types;
 pub use varve_types::{ApiError, Event, EventKind, KeyRange, KeyValue};

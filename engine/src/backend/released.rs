@@ -16,6 +16,7 @@ pub use crate::layered::{ScrubStats, Upkeep};
 
 /// A test suite for any storage engine: start with [`check_database`](conformance::check_database), or
 /// with [`Suite`](conformance::Suite) for a [`Backend`](super::Backend).
+#[cfg(feature = "conformance")]
 pub mod conformance {
     pub use crate::conformance::{
         Crash, Crashes, Opener, Suite, Traits, check_database, check_engine, skipped,

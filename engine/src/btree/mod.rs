@@ -73,6 +73,7 @@ pub(crate) use self::operations::LogCoverage;
 pub use self::operations::Options;
 pub use self::store::NAME;
 pub(crate) use self::thresholds::Thresholds;
+#[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub use self::verify::fuzz;
 pub use self::verify::inspect;

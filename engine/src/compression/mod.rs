@@ -4,10 +4,32 @@
 mod backoff;
 pub mod compressed;
 pub(crate) mod delta;
+#[cfg(feature = "codecs")]
 pub(crate) mod frame;
+#[cfg(feature = "codecs")]
+pub(crate) mod lz4;
+#[cfg(not(feature = "codecs"))]
+mod no_codecs;
 mod scratch;
+#[cfg(feature = "codecs")]
 mod stream;
 
 pub use backoff::Backoff;
 pub(crate) use backoff::looks_random;
+#[cfg(not(feature = "codecs"))]
+pub(crate) use no_codecs::{frame, lz4};
+#[cfg(feature = "codecs")]
 pub use stream::{Packer, Unpacker};
+
+use crate::backend::{BackendError, Result};
+
+/// Fails in a build without the codecs. `because` says why a store needs them.
+pub(crate) fn require_codecs(because: &str) -> Result<()> {
+    if cfg!(feature = "codecs") {
+        return Ok(());
+    }
+    let what = format!(
+        "{because}, but this program has no codecs; build varve-engine with the feature `codecs`"
+    );
+    Err(BackendError::other("compression", what))
+}

@@ -19,6 +19,7 @@ use crate::compression::compressed::{self, Compression};
 use crate::disk::psync::PsyncDisk;
 use crate::engines::{self, memory};
 use crate::layered::LayeredStore;
+#[cfg(feature = "revisions")]
 use crate::mvcc::check_not_lost;
 use crate::tuning::{LOAD_BATCH_BYTES, LOAD_CHECKPOINT_BYTES};
 use crate::wal::{Identity, Wal, WalConfig};
@@ -37,6 +38,7 @@ pub(super) fn of_state(
             let mut loader = Loader::new(copy, tree);
             for entry in Span::of_values(tree).entries(state) {
                 let (key, value) = entry?;
+                #[cfg(feature = "revisions")]
                 check_not_lost(tree, &key, &value)?;
                 loader.push(&key, &value)?;
             }

@@ -9,7 +9,9 @@ use varve_types::{ApiError, MAX_KEY_BYTES};
 use super::table::MAX_NAME_BYTES;
 use crate::backend::BackendError;
 use crate::disk::DiskError;
-use crate::mvcc::{Loss, MvccError};
+use crate::layered::Loss;
+#[cfg(feature = "revisions")]
+use crate::mvcc::MvccError;
 use crate::wal::{Lsn, WalError};
 
 /// The result of an operation on an embedded database.
@@ -46,6 +48,7 @@ pub enum DbError {
     #[error(transparent)]
     Backend(#[from] BackendError),
     /// The revisioned store failed.
+    #[cfg(feature = "revisions")]
     #[error(transparent)]
     Mvcc(MvccError),
     /// The disk failed.
@@ -160,6 +163,7 @@ impl From<ApiError> for DbError {
     }
 }
 
+#[cfg(feature = "revisions")]
 impl From<MvccError> for DbError {
     fn from(error: MvccError) -> Self {
         match error {
@@ -183,7 +187,9 @@ impl DbError {
     pub fn is_no_space(&self) -> bool {
         match self {
             Self::Wal(WalError::NoSpace(_)) => true,
-            Self::Backend(error) | Self::Mvcc(MvccError::Backend(error)) => error.is_no_space(),
+            Self::Backend(error) => error.is_no_space(),
+            #[cfg(feature = "revisions")]
+            Self::Mvcc(MvccError::Backend(error)) => error.is_no_space(),
             Self::Disk(error) => error.is_no_space(),
             _ => false,
         }
@@ -194,6 +200,7 @@ impl DbError {
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Backend(error) => error.is_damage(),
+            #[cfg(feature = "revisions")]
             Self::Mvcc(error) => error.is_damage(),
             _ => false,
         }

@@ -110,6 +110,7 @@ mod entries;
 mod error;
 mod gate;
 mod identity;
+#[cfg(feature = "revisions")]
 mod iter;
 mod keys;
 mod kv;
@@ -119,6 +120,7 @@ mod options;
 mod pending;
 mod recovery;
 mod rescue;
+#[cfg(feature = "revisions")]
 mod revisioned;
 mod second_pass;
 mod table;
@@ -127,24 +129,31 @@ mod transaction;
 mod turn;
 mod unsynced;
 mod upkeep;
+#[cfg(feature = "revisions")]
 mod watch;
 
 pub use batch::WriteBatch;
 pub use entries::Entries;
 pub use error::{DbError, Result};
+#[cfg(feature = "revisions")]
 pub use iter::Iter;
 pub use keys::Keys;
 pub use kv::{Kv, KvSnapshot};
 pub use options::Options;
 pub use pending::Pending;
+#[cfg(feature = "revisions")]
 pub use revisioned::{Db, Written};
 pub use transaction::{Table, Transaction};
+#[cfg(feature = "revisions")]
 pub use watch::Watch;
 
 // The types of hidden modules that the methods and options above take or return.
 #[doc(inline)]
 pub use crate::btree::Options as BtreeOptions;
 #[doc(inline)]
-pub use crate::mvcc::{CommandResponse, Limits, Loss, MvccError, MvccReport, View};
+pub use crate::layered::Loss;
+#[cfg(feature = "revisions")]
+#[doc(inline)]
+pub use crate::mvcc::{CommandResponse, Limits, MvccError, MvccReport, View};
 #[doc(inline)]
 pub use crate::wal::{Histogram, WalConfig, WalError, WalStats};

@@ -30,6 +30,7 @@ use super::recovery;
 use super::upkeep;
 use crate::backend::{ALL_KEYS, BackendError, MAX_TREES, TreeId};
 use crate::layered::{LayeredStore, ScrubStats, Scrubber};
+#[cfg(feature = "revisions")]
 use crate::mvcc;
 use crate::pipeline::{Applier, Scrub};
 use crate::task::{self, Task};
@@ -63,6 +64,7 @@ pub(super) fn open<S: BatchStore>(
     identity: Identity,
     make: impl FnOnce(LayeredStore) -> Result<S>,
 ) -> Result<OpenStore<S::Output>> {
+    options.check()?;
     let directory = Directory::open(access, dir, options)?;
     let scrubber = scrubber(&directory, options, identity);
     let (store, wal) = recovery::open(&directory, options, identity, |backend| {
@@ -120,10 +122,12 @@ pub(super) fn open<S: BatchStore>(
 /// Returns the store's scrubber, unless the options turn it off or the store is read-only.
 fn scrubber(directory: &Directory, options: &Options, identity: Identity) -> Option<Scrubber> {
     let Directory { disk, wal, .. } = directory;
-    let mut scrubber = Scrubber::new(options.scrub_interval).filter(|_| !disk.is_frozen())?;
-    if identity == identity::DB {
-        scrubber = scrubber.with_checksums(mvcc::entry_checksum);
-    }
+    let scrubber = Scrubber::new(options.scrub_interval).filter(|_| !disk.is_frozen())?;
+    let scrubber = match identity {
+        #[cfg(feature = "revisions")]
+        identity::DB => scrubber.with_checksums(mvcc::entry_checksum),
+        _ => scrubber,
+    };
     Some(scrubber.with_bookmark(Arc::clone(disk), wal))
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::backend;
 use crate::compression::compressed::Compression;
 use crate::engines;
+#[cfg(feature = "revisions")]
 use crate::mvcc::Limits;
 use crate::wal::WalConfig;
 
@@ -43,10 +44,17 @@ pub struct Options {
     /// Zero turns it off.
     pub scrub_interval: Duration,
     /// The limit on the number of compares and operations in a transaction.
+    #[cfg(feature = "revisions")]
     pub limits: Limits,
 }
 
 impl Options {
+    /// Fails if this program lacks the engine or the compression, or if a setting is invalid.
+    pub(super) fn check(&self) -> backend::Result<()> {
+        engines::registry::named(&self.engine)?;
+        self.compression().map(drop)
+    }
+
     /// Returns how new values are stored. Fails if the engine's setting for that is invalid.
     pub(super) fn compression(&self) -> backend::Result<Compression> {
         self.backend.compression.for_engine(&self.engine)
@@ -64,6 +72,7 @@ impl Default for Options {
             max_log_bytes: 1 << 30,
             max_in_flight_bytes: 16 << 20,
             scrub_interval: Duration::from_secs(24 * 60 * 60),
+            #[cfg(feature = "revisions")]
             limits: Limits::default(),
         }
     }

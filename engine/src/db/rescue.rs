@@ -6,19 +6,21 @@ use std::path::Path;
 use super::error::{DbError, Result};
 use super::options::Options;
 use super::table::{NAMED, Span, UNNAMED};
-use super::{Db, Kv, backup, identity};
+use super::{Kv, backup, identity};
 use crate::backend::{Applied, Listed, TreeId, break_on_error};
-use crate::layered::LayeredStore;
-use crate::mvcc::{Loss, Store};
+use crate::layered::{LayeredStore, Loss};
+#[cfg(feature = "revisions")]
+use crate::mvcc::Store;
 
-impl Db {
+#[cfg(feature = "revisions")]
+impl super::Db {
     /// Copies every readable key of the damaged store in `dir` into the new directory `to`. The
     /// store must be closed, and is not changed. Keys keep their revisions and leases, but the copy
     /// has no history.
     ///
     /// # Errors
     /// [`DbError::Incomplete`] if keys are lost. It names them, and the copy is complete otherwise.
-    /// Also returns the errors of [`Db::open_read_only`] and [`Db::backup`], except for damage.
+    /// Also returns the errors of [`Self::open_read_only`] and [`Self::backup`], except for damage.
     pub fn rescue(dir: impl AsRef<Path>, to: impl AsRef<Path>, options: Options) -> Result<()> {
         let db = Self::open_read_only(dir, options.clone())?;
         let damaged = Store::open(db.backend().clone())?;
@@ -37,7 +39,7 @@ impl Kv {
     /// `to`. The store must be closed, and is not changed.
     ///
     /// # Errors
-    /// Returns the errors of [`Db::rescue`].
+    /// Returns the errors of [`Db::rescue`](super::Db::rescue).
     pub fn rescue(dir: impl AsRef<Path>, to: impl AsRef<Path>, options: Options) -> Result<()> {
         let kv = Self::open_read_only(dir, options.clone())?;
         let mut lost = Vec::new();

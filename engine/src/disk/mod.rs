@@ -31,6 +31,7 @@ pub mod psync;
 pub mod seccomp;
 mod segment_lock;
 pub mod sigbus;
+#[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod sim;
 #[doc(hidden)]
@@ -51,6 +52,7 @@ pub use map::Map;
 #[doc(hidden)]
 pub use memory::memory_bytes;
 pub(crate) use memory::{cache_bytes, recent_memory_bytes};
+#[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub use sim::SimDisk;
 

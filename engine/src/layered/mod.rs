@@ -11,11 +11,12 @@
 //! | [`scrub`] | verifies store and log in the background |
 //! | `upkeep` | decides when to free space |
 //! | `lookahead` | loads the pages for the next commands |
-//! | `lost` | works around damaged pages |
+//! | `lost`, `loss` | work around damaged pages, and name the keys that they cost |
 
 mod as_engine;
 mod batch;
 pub(crate) mod lookahead;
+mod loss;
 mod lost;
 pub mod scrub;
 mod store;
@@ -23,6 +24,7 @@ mod upkeep;
 
 pub use batch::LayeredBatch;
 pub use lookahead::Lookahead;
+pub use loss::Loss;
 pub(crate) use lost::{keys_around, lost_spans};
 pub use scrub::{ScrubStats, Scrubber};
 pub use store::LayeredStore;

@@ -75,10 +75,11 @@ mod write;
 
 use crate::backend::TreeId;
 
+pub use crate::layered::Loss;
 pub use check::MvccReport;
 pub use checksum::entry_checksum;
 pub(crate) use damage::check_not_lost;
-pub use damage::{Detour, Failures, Loss};
+pub use damage::{Detour, Failures};
 pub use deletion::{DeletionLimits, announcement};
 pub use error::{MvccError, Result};
 pub use events::{EventBatch, LiveEvents};
@@ -91,12 +92,14 @@ pub use options::{
 pub use range::RangeCursor;
 pub use reply::reply_bytes;
 #[doc(hidden)]
+#[cfg(all(feature = "codecs", feature = "simulation"))]
 pub use snapshot::fuzz;
 pub use snapshot::{
-    EntryVisitor, IncrementSink, SnapshotCheck, SnapshotFact, SnapshotFileError,
-    SnapshotFileReader, SnapshotFileWriter, SnapshotInfo, SnapshotPosition, SnapshotSink,
+    EntryVisitor, IncrementSink, SnapshotCheck, SnapshotInfo, SnapshotPosition, SnapshotSink,
     SnapshotSource,
 };
+#[cfg(feature = "codecs")]
+pub use snapshot::{SnapshotFact, SnapshotFileError, SnapshotFileReader, SnapshotFileWriter};
 pub use space::{SpaceLine, SpaceQuery};
 pub use store::{CommandResponse, Published, Reader, Reply, Store, WriteTxn};
 pub use txn::CompressedValues;

@@ -2,6 +2,7 @@
 //! inspection of a closed file.
 
 mod check;
+#[cfg(feature = "simulation")]
 pub mod fuzz;
 pub mod inspect;
 pub(super) mod scrub;

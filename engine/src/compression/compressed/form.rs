@@ -18,7 +18,7 @@
 use super::bases::BaseId;
 use super::shared_bases::SharedDelta;
 use super::{MAX_PLAIN_BYTES, MAX_RATIO, MIN_PLAIN_BYTES};
-use crate::compression::{delta, frame};
+use crate::compression::{delta, frame, lz4};
 use crate::varint;
 
 const LZ4: u8 = 128;
@@ -151,27 +151,8 @@ pub(super) fn lz4(prefix: &[u8], value: &[u8]) -> Option<Vec<u8>> {
     }
     let mut out = [prefix, &[LZ4]].concat();
     varint::put(&mut out, length as u64);
-    append_lz4(value, &mut out)?;
+    lz4::pack(value, &mut out)?;
     has_paid(length, out.len()).then_some(out)
-}
-
-fn append_lz4(value: &[u8], out: &mut Vec<u8>) -> Option<()> {
-    let start = out.len();
-    out.resize(
-        start + lz4_flex::block::get_maximum_output_size(value.len()),
-        0,
-    );
-    let written = lz4_flex::block::compress_into(value, &mut out[start..]).ok()?;
-    out.truncate(start + written);
-    Some(())
-}
-
-/// Decompresses an LZ4 block of a value of `length` bytes, and appends the value to `out`.
-pub(super) fn unpack_lz4(block: &[u8], length: usize, out: &mut Vec<u8>) -> Option<()> {
-    let start = out.len();
-    out.resize(start + length, 0);
-    let written = lz4_flex::block::decompress_into(block, &mut out[start..]).ok()?;
-    (written == length).then_some(())
 }
 
 /// Returns `prefix` followed by the packed form of `value`, or `None` if it compresses too little.
@@ -191,7 +172,7 @@ pub(super) fn pack(
     varint::put(&mut out, id);
     match frame {
         Some(frame) => out.extend_from_slice(frame),
-        None => append_lz4(value, &mut out)?,
+        None => lz4::pack(value, &mut out)?,
     }
     has_paid(length, out.len() - prefix.len()).then_some(out)
 }
@@ -200,7 +181,7 @@ impl Packed<'_> {
     /// Appends the value. Returns `None` if the compressed bytes are invalid.
     pub(super) fn unpack(&self, out: &mut Vec<u8>) -> Option<()> {
         if !self.is_frame {
-            return unpack_lz4(self.bytes, self.length, out);
+            return lz4::unpack(self.bytes, self.length, out);
         }
         let end = out.len() + self.length;
         frame::unpack(self.bytes, self.length, out).filter(|()| out.len() == end)

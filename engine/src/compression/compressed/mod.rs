@@ -38,6 +38,7 @@
 
 mod bases;
 mod form;
+#[cfg(all(feature = "codecs", feature = "simulation"))]
 #[doc(hidden)]
 pub mod fuzz;
 mod header;
@@ -92,17 +93,21 @@ impl Compression {
     /// precedence over `self`.
     ///
     /// # Errors
-    /// `Setting` if that is neither true nor false.
+    /// `Setting` if that is neither true nor false, and `Other` if the result needs the feature `codecs`.
     pub fn for_engine(self, engine: &str) -> Result<Self> {
         let setting = match Settings::split(engine) {
             (BTREE, settings) => settings.switch(DELTAS)?,
             _ => None,
         };
-        Ok(match (setting, self.has_deltas()) {
+        let compression = match (setting, self.has_deltas()) {
             (Some(true), false) => Self::Dense,
             (Some(false), true) => Self::None,
             _ => self,
-        })
+        };
+        if compression != Self::None {
+            super::require_codecs("the options ask for compression")?;
+        }
+        Ok(compression)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::backend::{
     Applied, BackendError, Bounds, Direction, MAX_TREES, Peek, PeekVisitor, Read, Result, Snapshot,
     Sums, TreeId, Visitor, break_on_error,
 };
-use crate::compression::delta;
+use crate::compression::{delta, lz4};
 
 /// Maximum number of unreadable keys that the integrity check lists in its error.
 const MAX_NAMED_KEYS: usize = 20;
@@ -107,7 +107,7 @@ impl<T: Deref<Target: Read>> Compressed<T> {
                 out.extend_from_slice(rest);
                 Some(())
             }
-            Some(Body::Lz4 { length, block }) => form::unpack_lz4(block, length, out),
+            Some(Body::Lz4 { length, block }) => lz4::unpack(block, length, out),
             Some(Body::Packed(packed)) => self.layer.append_packed(&packed, out),
             Some(Body::Delta(delta)) => {
                 delta.apply(&self.layer.base_of_delta(&*self.inner, delta.base)?, out)

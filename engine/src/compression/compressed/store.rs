@@ -11,6 +11,7 @@ use crate::backend::{
     Backend, BackendError, CheckReport, DamageLog, Result, Snapshot, Unerased, VacuumExtent,
     ValueStats,
 };
+use crate::compression::require_codecs;
 use crate::threads::{Mutex, lock};
 use crate::tuning::{BASE_CACHE_BYTES, MAX_ERASING_SWEEPS, SCRUB_BASE_CACHE_BYTES};
 
@@ -69,6 +70,7 @@ impl CompressedStore {
         if !is_marked && compression == Compression::None && tag.is_none() {
             return Ok(None);
         }
+        require_codecs("the store may have compressed values")?;
         let codec = Codec { compression, tag };
         Ok(Some(Self {
             inner: Arc::clone(inner),

@@ -58,23 +58,7 @@ impl Library {
             path: path.to_owned(),
             what,
         };
-        // A file name without a directory would be looked up in the system's library path.
-        let file = path.canonicalize();
-        let file = file.map_err(|error| unfit(format!("{error}; check the path")))?;
-        // SAFETY: see the head of this file.
-        let library = unsafe { libloading::os::unix::Library::open(Some(file), libc::RTLD_NOW) };
-        let library = library.map_err(|error| {
-            // The loader's own message is the source of the error.
-            let cause = std::error::Error::source(&error).unwrap_or(&error);
-            unfit(format!(
-                "{cause}; build it for this machine with `cc -shared -fPIC`, and with its libraries"
-            ))
-        })?;
-        // SAFETY: only the address is taken.
-        let symbol = unsafe { library.get::<*const Methods>(SYMBOL.as_bytes()) };
-        let methods = symbol.ok().map(|it| *it).filter(|it| !it.is_null());
-        std::mem::forget(library);
-        let methods = methods.ok_or_else(|| unfit(InterfaceError::NoSymbol.to_string()))?;
+        let methods = methods_in(path).map_err(unfit)?;
         // SAFETY: the header declares the symbol's type.
         unsafe { Self::of(methods) }.map_err(|error| unfit(error.to_string()))
     }
@@ -121,4 +105,34 @@ impl Library {
         let open = |folder: &Path| LibraryDatabase::open_with(self, folder, settings);
         Ok(Arc::new(Wrapped::open_with(self.name, path, open)?))
     }
+}
+
+/// Loads the library at `path`, and returns the address of its methods, or what is wrong.
+#[cfg(feature = "libraries")]
+fn methods_in(path: &Path) -> std::result::Result<*const Methods, String> {
+    // A file name without a directory would be looked up in the system's library path.
+    let file = path.canonicalize();
+    let file = file.map_err(|error| format!("{error}; check the path"))?;
+    // SAFETY: see the head of this file.
+    let library = unsafe { libloading::os::unix::Library::open(Some(file), libc::RTLD_NOW) };
+    let library = library.map_err(|error| {
+        // The loader's own message is the source of the error.
+        let cause = std::error::Error::source(&error).unwrap_or(&error);
+        format!(
+            "{cause}; build it for this machine with `cc -shared -fPIC`, and with its libraries"
+        )
+    })?;
+    // SAFETY: only the address is taken.
+    let symbol = unsafe { library.get::<*const Methods>(SYMBOL.as_bytes()) };
+    let methods = symbol.ok().map(|it| *it).filter(|it| !it.is_null());
+    std::mem::forget(library);
+    methods.ok_or_else(|| InterfaceError::NoSymbol.to_string())
+}
+
+#[cfg(not(feature = "libraries"))]
+fn methods_in(_path: &Path) -> std::result::Result<*const Methods, String> {
+    Err(
+        "this program cannot load engines; build varve-engine with the feature `libraries`"
+            .to_owned(),
+    )
 }

@@ -35,7 +35,6 @@ use crate::layered::LayeredStore;
 
 pub use self::detour::{Detour, Failures};
 pub(super) use self::guesses::Guesses;
-pub use self::rescue::Loss;
 
 /// The value of an entry of LATEST or UNDO_LOG whose content is unknown. It decodes as neither a
 /// record nor a change.

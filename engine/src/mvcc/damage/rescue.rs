@@ -3,7 +3,6 @@
 //! Keys keep their revisions, versions and leases. The copy has no history: it is compacted at
 //! the revision of its source.
 
-use std::fmt::{self, Display};
 use std::ops::ControlFlow;
 
 use varve_types::{
@@ -12,7 +11,8 @@ use varve_types::{
 };
 
 use super::unless_damaged;
-use crate::backend::{ALL_KEYS, Applied, Direction, KeySpan, Listed, break_on_error};
+use crate::backend::{ALL_KEYS, Applied, Direction, Listed, break_on_error};
+use crate::layered::Loss;
 use crate::mvcc::entries::{decode, has_fields, peek, scan};
 use crate::mvcc::error::Result;
 use crate::mvcc::keys::RESERVED;
@@ -21,41 +21,6 @@ use crate::mvcc::options::BatchOptions;
 use crate::mvcc::store::Store;
 use crate::mvcc::{LATEST, LEASES, META, long_keys};
 use crate::tuning::{LOAD_BATCH_BYTES, LOAD_CHECKPOINT_BYTES};
-
-/// Data that a rescue could not read.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Loss {
-    /// A key whose value is damaged.
-    Key(Vec<u8>),
-    /// The keys of a damaged page. They lie within this span.
-    Keys(KeySpan),
-    /// Keys that are too long for a page, and whose names are unknown.
-    LongKeys,
-    /// The time to live of this lease. Its keys are rescued, and expire only when it is revoked.
-    Lease(i64),
-    /// A loss in the named tables of a `Kv`. Each key there begins with the length of its table's
-    /// name, and that name.
-    InTables(Box<Self>),
-}
-
-impl Display for Loss {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Key(key) => write!(f, "key \"{}\"", key.escape_ascii()),
-            Self::Keys(KeySpan { start, end }) => {
-                write!(f, "the keys from \"{}\" ", start.escape_ascii())?;
-                match end {
-                    Some(end) => write!(f, "to before \"{}\"", end.escape_ascii()),
-                    None => f.write_str("on"),
-                }
-            }
-            Self::LongKeys => f.write_str("some keys of over 1928 bytes"),
-            Self::Lease(id) => write!(f, "the time to live of lease {id:x}, so revoke it yourself"),
-            Self::InTables(loss) => write!(f, "{loss}, in the named tables"),
-        }
-    }
-}
 
 impl Store {
     /// Returns the leases like [`View::leases`](crate::mvcc::View::leases), without those of

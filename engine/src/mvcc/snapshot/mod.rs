@@ -9,7 +9,9 @@
 //! META comes last, so a half-loaded store has no state.
 
 mod check;
+#[cfg(feature = "codecs")]
 mod file;
+#[cfg(all(feature = "codecs", feature = "simulation"))]
 pub mod fuzz;
 mod increment;
 mod progress;
@@ -35,6 +37,7 @@ use crate::varint;
 
 pub(super) use check::take_entry;
 pub use check::{EntryVisitor, SnapshotCheck};
+#[cfg(feature = "codecs")]
 pub use file::{SnapshotFact, SnapshotFileError, SnapshotFileReader, SnapshotFileWriter};
 use increment::Increment;
 pub use increment::IncrementSink;
