@@ -404,7 +404,7 @@ pub(crate) const SWEEP_SPARE_BYTES: usize = 256 << 10;
 
 // ---- Values in leaves ----
 
-/// Maximum combined bytes of key and value for which `Batch::put_near` keeps the value in its leaf.
+/// Maximum combined bytes of key and value for which `Placement::Near` keeps the value in its leaf.
 /// Larger entries are stored as by a normal put.
 pub(crate) const MAX_NEAR_BYTES: usize = 512;
 

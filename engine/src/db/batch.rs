@@ -266,7 +266,7 @@ fn commands(payload: &[u8]) -> Option<[(TreeId, Commands<'_>); 2]> {
 
 /// Returns opcode and body of each command in `batches`, for a [`Lookahead`].
 ///
-/// [`Lookahead`]: crate::backend::Lookahead
+/// [`Lookahead`]: crate::layered::Lookahead
 pub(super) fn raw_commands<'a>(batches: &'a [Logged<'a>]) -> impl Iterator<Item = (u8, &'a [u8])> {
     let records = batches.iter().filter_map(|batch| commands(batch.payload));
     records.flatten().flat_map(|(_, commands)| commands.raw())

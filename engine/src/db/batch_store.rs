@@ -40,7 +40,7 @@ pub(super) fn applied(lsn: Lsn) -> Applied {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Room {
     Usual,
-    /// The batch may also use [the engine's reserve](crate::backend::Batch::use_reserve).
+    /// The batch may also use [the engine's reserve](crate::backend::BatchUpkeep::use_reserve).
     Reserve,
 }
 

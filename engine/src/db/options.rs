@@ -40,7 +40,7 @@ pub struct Options {
     /// The bytes of submitted, but not yet applied batches above which writers wait. A single
     /// larger batch is allowed.
     pub max_in_flight_bytes: usize,
-    /// The time in which the scrub reads and verifies store and log once ([`backend::scrub`]).
+    /// The time in which the scrub reads and verifies store and log once.
     /// Zero turns it off.
     pub scrub_interval: Duration,
     /// The limit on the number of compares and operations in a transaction.

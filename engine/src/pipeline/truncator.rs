@@ -22,7 +22,7 @@ pub(crate) struct Truncator {
 
 impl Truncator {
     /// Runs one truncation step: calls `truncate` with the maximum bytes to remove, as for
-    /// [`Backend::truncate_step`](crate::backend::Backend::truncate_step). Returns the pause
+    /// [`Space::truncate_step`](crate::backend::Space::truncate_step). Returns the pause
     /// before the next step, or `None` if there was nothing to truncate.
     ///
     /// # Errors

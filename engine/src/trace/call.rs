@@ -55,7 +55,7 @@ pub enum Call<'t> {
     },
     /// Begins a batch. Only calls of this batch follow, until it is published or dropped.
     Begin,
-    /// A `put`, or a `put_near`.
+    /// A `put`, or a `put_placed`.
     Put {
         tree: TreeId,
         key: &'t [u8],

@@ -70,7 +70,9 @@ impl Group {
         let offset = self.buf.len();
         self.buf.extend_from_slice(&other.buf);
         self.records += other.records;
-        self.last_kind = other.last_kind;
+        if !other.is_empty() {
+            self.last_kind = other.last_kind;
+        }
         offset as u64
     }
 
@@ -101,6 +103,8 @@ impl Group {
             prev_crc = header.seal(record);
             offset = end;
         }
+        debug_assert_eq!(offset, bytes, "the last record ends the group");
+        debug_assert_eq!(self.iter().last().map(|it| it.1), Some(self.last_kind));
         prev_crc
     }
 

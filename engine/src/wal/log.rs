@@ -178,6 +178,18 @@ impl Wal {
             recovered.segments = 1;
         }
         let active = segments[segments.len() - 1].clone();
+        debug_assert!(
+            segments.is_sorted_by(|a, b| a.number + 1 == b.number),
+            "the log has a gap"
+        );
+        debug_assert!(
+            segments.is_sorted_by_key(|it| it.base_lsn),
+            "positions rise with the segments"
+        );
+        debug_assert!(
+            active.base_lsn <= recovered.end_lsn,
+            "the log ends in its last segment"
+        );
         stats.segments.store(recovered.segments, Ordering::Relaxed);
         stats
             .start_lsn
@@ -323,6 +335,10 @@ impl Wal {
             self.is_full = matches!(rotated, Err(WalError::NoSpace { .. }));
             rotated?;
         }
+        debug_assert!(
+            self.has_room(bytes),
+            "the group would leave no room for the seal"
+        );
         let first_lsn = self.append(group)?;
         self.stats.batch_records.record(group.records() as u64);
         self.stats.batch_bytes.record(bytes);
@@ -344,6 +360,12 @@ impl Wal {
     /// Writes the record group to the active segment, which has room for it.
     fn append(&mut self, group: &mut Group) -> Result<Lsn> {
         let first_lsn = self.end;
+        debug_assert!(self.poison.is_none(), "a write follows a failed one");
+        debug_assert_ne!(self.last_kind, KIND_SEAL, "the segment is sealed");
+        debug_assert!(
+            first_lsn.is_multiple_of(BLOCK_BYTES as u64),
+            "the group would share a block with durable records"
+        );
         let crc = group.finish(first_lsn, self.prev_crc, first_lsn);
         let offset = self.active.offset_of(first_lsn);
         let started = Instant::now();
@@ -377,6 +399,10 @@ impl Wal {
     pub(super) fn zero_ahead(&mut self) {
         let is_writable = self.poison.is_none() && self.last_kind != KIND_SEAL;
         if is_writable && let Some(range) = self.zeroing.take_due(&self.active, self.end) {
+            debug_assert!(
+                range.start >= self.active.offset_of(self.end),
+                "the zeroes would overwrite records"
+            );
             let _busy = Activity::LogZeroing.begin();
             let zeroes = AlignedBuf::zeroed((range.end - range.start) as usize);
             if let Err(error) = self.active.file.write_durable(&zeroes, range.start) {
@@ -399,6 +425,8 @@ impl Wal {
         if self.last_kind != KIND_SEAL {
             self.append_own(KIND_SEAL)?;
         }
+        debug_assert_eq!(self.last_kind, KIND_SEAL, "only the last segment is open");
+        debug_assert_eq!(segment.number, self.active.number + 1);
         segment.base_lsn = self.end;
         write_header(&segment, self.version, self.identity, self.prev_crc).map_err(no_space)?;
         if let Some(anchors) = &self.anchors {
@@ -545,6 +573,14 @@ impl Wal {
         }
         self.pool.released_at_bytes = self.pool.log_bytes();
         let start = self.shared.start_lsn();
+        debug_assert!(
+            start <= lsn,
+            "records from {lsn} to {start} are still needed"
+        );
+        debug_assert!(
+            released.iter().all(|it| it.number < self.active.number),
+            "the active segment stays"
+        );
         self.stats.start_lsn.store(start, Ordering::Relaxed);
         self.stats
             .segments

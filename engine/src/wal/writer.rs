@@ -253,6 +253,10 @@ impl<T> LogWriter<T> {
     ) -> bool {
         debug_assert!(!self.has_groups());
         self.last_request = Some(now);
+        debug_assert!(
+            self.parts.is_empty(),
+            "the group would overtake merged ones"
+        );
         let has_timer = self.wal.wants_mark();
         let result = self.wal.commit(&mut group);
         if let Err(WalError::NoSpace(_)) = result {
@@ -332,6 +336,7 @@ impl<T> LogWriter<T> {
 
     /// Merges a record group with as many of the groups waiting after it as fit into a batch.
     fn merge(&mut self, tag: T, group: Group) {
+        debug_assert!(self.parts.is_empty(), "a merged group has not completed");
         self.merged.clear();
         let mut next = Some((tag, group));
         while let Some((tag, group)) = next {
@@ -350,6 +355,10 @@ impl<T> LogWriter<T> {
             }
             return Err(error);
         }
+        debug_assert!(
+            self.parts.is_sorted_by_key(|(_, _, offset)| *offset),
+            "groups complete in the log's order"
+        );
         self.count(self.parts.len() as u64);
         for (tag, group, offset) in self.parts.drain(..) {
             let own = match &result {

@@ -104,7 +104,11 @@ impl CommittedEntries {
         let Some(last) = entries.last().map(|entry| entry.index) else {
             return;
         };
-        debug_assert!(last > self.handed);
+        debug_assert_eq!(
+            entries[0].index,
+            self.handed + 1,
+            "each entry is applied once"
+        );
         let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
         let only_positions = self.applying_bytes + bytes > self.max_bytes;
         let batch = HandedBatch {

@@ -48,6 +48,10 @@ impl Replica {
     /// Compacts the log so that it begins after entry `keep_after`. Returns false if that is not
     /// possible yet.
     fn compact_log(&mut self, keep_after: u64) -> Result<bool, RaftError> {
+        debug_assert!(
+            keep_after <= self.committed.handed(),
+            "entry {keep_after} would be released before it is applied"
+        );
         let first = self.raft.log().slot(keep_after + 1).map(|slot| slot.lsn);
         let is_position_unknown = first == Some(0);
         if is_position_unknown || self.install.is_recording() {

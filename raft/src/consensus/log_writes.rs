@@ -123,6 +123,19 @@ impl LogWrites {
 
     /// Notes the newest hard state.
     pub(super) fn set_hard_state(&mut self, state: HardState) {
+        let before = &self.newest;
+        debug_assert!(
+            state.term >= before.term,
+            "the term falls from {before:?} to {state:?}"
+        );
+        debug_assert!(
+            state.commit >= before.commit,
+            "a commit is undone: {before:?}, then {state:?}"
+        );
+        debug_assert!(
+            state.term > before.term || [0, state.vote].contains(&before.vote),
+            "two votes in one term: {before:?}, then {state:?}"
+        );
         self.newest = state;
     }
 
@@ -186,6 +199,16 @@ impl LogWrites {
         debug_assert!(durable.term <= written.term && written.commit <= newest.commit);
         debug_assert!(durable.commit <= written.commit);
         debug_assert!(!self.writes.is_empty() || durable == written);
+        debug_assert!(
+            !self.writes.is_empty() || self.bytes == 0,
+            "completed writes still count"
+        );
+        debug_assert!(
+            self.writes
+                .iter()
+                .is_sorted_by(|a, b| a.ticket + 1 == b.ticket),
+            "writes complete in order"
+        );
         let installs = self.writes.iter().any(|write| write.install.is_some());
         debug_assert_eq!(installs, is_recording);
         let persisted = raft.log().slot(raft.durable_index());
@@ -230,6 +253,10 @@ impl LogWrites {
     ) -> Result<(), RaftError> {
         let first = entries.first().map(|entry| entry.index);
         write.replaces = first.is_some_and(|first| first <= log.last());
+        debug_assert!(
+            entries.last().is_none_or(|it| it.term <= self.newest.term),
+            "an entry is from a term that has not begun"
+        );
         log.append(entries);
         for entry in entries {
             if !group.is_empty() && group.bytes() + entry.data.len() > GROUP_TARGET_BYTES {

@@ -74,6 +74,12 @@ impl Replica {
                 self.durable(write);
             }
         }
+        debug_assert!(
+            committed
+                .last()
+                .is_none_or(|it| it.index <= self.raft.hard_state().commit),
+            "an entry is applied before it is committed"
+        );
         self.committed.push(committed);
         self.hand_out_settled();
         Ok(())

@@ -194,6 +194,19 @@ impl RaftLog {
             self.first,
             self.last()
         );
+        debug_assert!(
+            entries.is_sorted_by(|a, b| a.index + 1 == b.index),
+            "the entries have a gap"
+        );
+        debug_assert!(
+            entries.is_sorted_by_key(|it| it.term),
+            "a term falls within the entries"
+        );
+        debug_assert!(
+            self.term_at(first.index - 1) <= Some(first.term),
+            "the term falls at entry {}",
+            first.index
+        );
         self.truncate_from(first.index);
         for entry in entries {
             if change::is_change(entry) {
@@ -255,6 +268,7 @@ impl RaftLog {
 
     /// Sets the position of a durable entry, unless another entry has replaced it since.
     pub(crate) fn set_durable(&mut self, index: u64, term: u64, lsn: Lsn) {
+        debug_assert_ne!(lsn, 0, "position 0 means that an entry is not durable");
         let Some(offset) = index.checked_sub(self.first) else {
             return;
         };

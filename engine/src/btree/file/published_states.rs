@@ -109,6 +109,7 @@ impl PublishedStates {
     pub(crate) fn seal(&self) -> Pin {
         let mut pinnable = self.pinnable();
         let pin = self.pin();
+        debug_assert!(pinnable.sealed <= pin.number, "a seal is never lifted");
         pinnable.sealed = pin.number;
         pin
     }

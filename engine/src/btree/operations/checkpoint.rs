@@ -75,6 +75,10 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
         )
     };
     let state = pin.state;
+    debug_assert!(
+        state.number >= last.meta.state.number,
+        "the checkpoint would go back"
+    );
     let is_overwritten = |page| last.free_map.is_used(page);
     debug_assert!(
         !bits_of(&new_pages.without_checksum)
@@ -107,6 +111,23 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
         copies: free_map.first_copy_page(),
         older_version: None,
     };
+    debug_assert_ne!(
+        meta.page(),
+        last.meta.page(),
+        "a torn write would hit the durable meta page"
+    );
+    debug_assert!(
+        state
+            .roots
+            .iter()
+            .filter_map(|it| it.page)
+            .all(|it| free_map.is_used(it)),
+        "the free map lacks a root"
+    );
+    debug_assert!(
+        free_map.pages().all(|page| page.0 < end),
+        "the free map lies beyond the file"
+    );
     free_map.write(page_file, state.number, &last.free_map);
     let map_pages = free_map.replaced_by(&last.free_map);
     debug_assert!(!map_pages.iter().copied().any(is_overwritten));
@@ -145,6 +166,7 @@ fn root_to_copy(store: &TreeStore, state: &StoreState) -> Option<PageNumber> {
 
 /// Makes the durable checkpoint `new` the `last` one, and frees the old free map.
 fn adopt(store: &TreeStore, last: &mut LastCheckpoint, new: LastCheckpoint) {
+    debug_assert_eq!(new.meta.sequence, last.meta.sequence + 1);
     let replaced = last.free_map.replaced_by(&new.free_map);
     store.space().durable = new.free_map.used();
     *last = new;

@@ -176,6 +176,10 @@ impl<'c> Cells<'c> {
 
     /// Fills `page` with a range of the cells.
     pub(crate) fn fill(&self, page: &mut TreePage, range: Range<usize>) {
+        debug_assert!(
+            self.fits(range.clone()),
+            "cells {range:?} do not fit a page"
+        );
         page.format_like(self.first);
         let prefix_len = self.prefix_len(&range);
         if prefix_len > 0 {

@@ -176,6 +176,7 @@ impl TreePage {
 
     /// Sets the prefix of a page without cells.
     pub(crate) fn set_prefix(&mut self, prefix: KeyParts<'_>) {
+        debug_assert_eq!(self.count(), 0, "the prefix would move the slots");
         let length = prefix.0.len() + prefix.1.len();
         self.put_bytes(HEADER_BYTES, prefix.0);
         self.put_bytes(HEADER_BYTES + prefix.0.len(), prefix.1);
@@ -197,6 +198,7 @@ impl TreePage {
 
     /// Inserts a cell that fits, and whose key starts with this page's prefix.
     pub(crate) fn insert_new(&mut self, index: usize, cell: &NewCell<'_>) {
+        debug_assert!(cell.key.starts_with(self.prefix()), "the key would change");
         let suffix = &cell.key[self.prefix_len()..];
         self.insert_flagged(index, (suffix, &[]), cell.payload, cell.flags());
     }
@@ -204,6 +206,15 @@ impl TreePage {
     fn insert_flagged(&mut self, index: usize, suffix: KeyParts<'_>, payload: &[u8], flags: u16) {
         let key_len = suffix.0.len() + suffix.1.len();
         let count = self.count();
+        debug_assert!(index <= count, "slot {index} leaves a gap");
+        debug_assert!(
+            payload.len() <= usize::from(LENGTH_BITS),
+            "the length would set a flag"
+        );
+        debug_assert!(
+            SLOT_BYTES + 2 + key_len + payload.len() <= self.contiguous_free(),
+            "the cell would overwrite slots"
+        );
         let offset = self.heap() - (2 + key_len + payload.len());
         let slot = self.slot_offset(index);
         self.shift(slot..self.slot_offset(count), slot + SLOT_BYTES);
@@ -235,6 +246,7 @@ impl TreePage {
     /// Removes a range of cells, like [`TreePage::remove_cell`].
     pub(crate) fn remove_cells(&mut self, range: Range<usize>) {
         let count = self.count();
+        debug_assert!(range.end <= count, "{range:?} of {count} cells");
         let mut freed = 0;
         for index in range.clone() {
             let cell = self.cell_offset(index)..self.payload_range(index).end;
@@ -289,6 +301,10 @@ impl TreePage {
 
     /// Appends a new cell, like [`TreePage::append_from`].
     pub(crate) fn append_new(&mut self, cell: &NewCell<'_>, keyless: bool) {
+        debug_assert!(
+            keyless || cell.key.starts_with(self.prefix()),
+            "the key would change"
+        );
         let suffix = if keyless {
             &[][..]
         } else {
@@ -307,6 +323,7 @@ impl TreePage {
             self.append_from(&old, index, false);
         }
         self.note_overflow_below();
+        debug_assert_eq!((self.count(), self.garbage()), (old.count(), 0));
     }
 
     /// Makes this an empty page of the same kind and level as `model`.

@@ -276,6 +276,8 @@ impl Space {
 
     /// Adds pages that nothing refers to any more to the set of free pages.
     pub(crate) fn release(&mut self, extent: Extent) {
+        debug_assert!(extent.page.0 >= META_PAGES, "a meta page is never free");
+        debug_assert!(extent.end().0 <= self.end, "{extent:?} is beyond the file");
         self.free.set(extent, true);
     }
 
@@ -326,6 +328,7 @@ impl Space {
     pub(crate) fn abort(&mut self) {
         self.taken_by_gc = 0;
         for extent in std::mem::take(&mut self.taken) {
+            debug_assert!(!self.is_live(extent.page), "{extent:?} was published");
             self.release(extent);
         }
     }
@@ -383,6 +386,7 @@ impl Space {
     fn set_live(&mut self, extent: Extent, live: bool) {
         for page in extent.iter() {
             debug_assert_ne!(self.is_live(page), live, "page {page} has two uses");
+            debug_assert!(!self.is_free(page), "page {page} is free and in use");
             set_used(&mut self.live, page, live);
             if !live {
                 // Removes the freed page from those that await a checksum. Otherwise a checkpoint
@@ -397,7 +401,13 @@ impl Space {
     /// Frees the pending pages that no reader or checkpoint needs any more.
     pub(crate) fn recycle(&mut self, horizon: &Horizon) {
         let mut pending = std::mem::take(&mut self.pending);
-        pending.release(horizon, |extent| self.release(extent));
+        pending.release(horizon, |extent| {
+            debug_assert!(
+                !self.is_live(extent.page),
+                "{extent:?} is in the newest state"
+            );
+            self.release(extent);
+        });
         self.pending = pending;
     }
 

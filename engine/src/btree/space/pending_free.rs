@@ -66,6 +66,14 @@ pub(crate) struct PendingFree {
 impl PendingFree {
     /// Adds the pages that the batch of state `number` freed.
     pub(crate) fn add(&mut self, number: StateNumber, freed: Vec<Freed>) {
+        debug_assert!(
+            freed.iter().all(|it| it.birth <= number),
+            "a page is freed before its birth"
+        );
+        debug_assert!(
+            self.fresh.last().is_none_or(|(last, _)| *last < number),
+            "states are published in order"
+        );
         if !freed.is_empty() {
             self.held_by_readers += count(&freed);
             self.fresh.push((number, freed));
@@ -74,6 +82,7 @@ impl PendingFree {
 
     /// Calls `give` with every extent that is no longer needed.
     pub(crate) fn release(&mut self, horizon: &Horizon, mut give: impl FnMut(Extent)) {
+        debug_assert!(horizon.pins.is_sorted(), "the searches need sorted pins");
         let is_held = |state: &StateNumber| horizon.pins.binary_search(state).is_ok();
         let released: Vec<_> = self
             .pinned
@@ -95,6 +104,8 @@ impl PendingFree {
             self.segment_pages_held_by_checkpoint -= freed.iter().map(segment_pages).sum::<u64>();
             freed.into_iter().for_each(|freed| give(freed.extent));
         }
+        debug_assert_eq!(self.held_by_readers == 0, self.pinned.is_empty());
+        debug_assert_eq!(self.held_by_checkpoint == 0, self.checkpointed.is_empty());
     }
 
     /// Decides whether freed pages must wait for a reader or a checkpoint, and otherwise passes

@@ -77,6 +77,7 @@ pub(crate) fn split(
     let old = pages.page(number)?.clone();
     let cells = Cells::of_page(&old, index, new);
     let point = split_point(&cells, &old, index, new, append);
+    debug_assert!((1..cells.count()).contains(&point), "one half is empty");
     let kind = if old.is_branch() {
         Kind::Branch
     } else {

@@ -399,3 +399,15 @@ fn without_a_next_segment_the_active_one_is_truncated_to_free_disk_space() {
     assert!(log.has_lent_its_room());
     assert_eq!(open(&disk.crash_now(0)).unwrap().2.len(), records + 8);
 }
+
+#[test]
+fn a_commit_that_ends_with_an_empty_group_still_gets_a_durability_marker() {
+    let (wal, ..) = open(&SimDisk::new()).unwrap();
+    let (mut writer, log) = LogWriter::new(wal, IDLE, drop);
+    log.submit(1, group_of(1)).unwrap();
+    log.submit(2, Group::new()).unwrap();
+    let now = Instant::now();
+    writer.take_requests(now);
+    writer.commit_taken(now);
+    assert!(writer.wal().wants_mark());
+}

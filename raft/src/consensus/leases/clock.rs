@@ -48,6 +48,16 @@ impl LeaseClock {
 
     /// Advances by one tick, except during an outage and in the grace period after a long one.
     pub(super) fn tick(&mut self, raft: &RaftNode) {
+        let (now, decided) = (self.now, self.now - self.held());
+        self.advance(raft);
+        debug_assert!(self.now <= now + 1, "a lease would expire early");
+        debug_assert!(
+            self.now - self.held() >= decided,
+            "an expired lease could be renewed"
+        );
+    }
+
+    fn advance(&mut self, raft: &RaftNode) {
         let settings = &raft.settings;
         let silence = settings.silence_ticks();
         let gap = self.in_touch_at.map(|at| raft.tick - at);
