@@ -13,8 +13,8 @@ use std::process::Command;
 /// Panics if they cannot be built.
 pub fn build(programs: &[&str], features: &[&str]) -> PathBuf {
     let test = std::env::current_exe().expect("the path of this test");
-    // A test is `TARGET/PROFILE/deps/NAME`, or `TARGET/TRIPLE/PROFILE/deps/NAME`.
-    let folder = test.ancestors().nth(2).expect("the folder of a profile");
+    // A test is `TARGET/PROFILE/build/PACKAGE/HASH/out/NAME`, perhaps with a `TRIPLE` after `TARGET`.
+    let folder = test.ancestors().nth(5).expect("the folder of a profile");
     if std::env::var_os("VARVE_TEST_PROGRAMS_ARE_BUILT").is_some() {
         return folder.to_owned();
     }

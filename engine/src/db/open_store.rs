@@ -10,6 +10,7 @@
 //!
 //! A read-only store has none of them.
 
+use std::io::{self, ErrorKind};
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::Arc;
@@ -28,7 +29,8 @@ use super::options::Options;
 use super::pending::{Pending, Waiter};
 use super::recovery;
 use super::upkeep;
-use crate::backend::{ALL_KEYS, BackendError, MAX_TREES, TreeId};
+use crate::backend::{ALL_KEYS, BackendError, MAX_TREES, TreeId, Unerased};
+use crate::disk::DiskError;
 use crate::layered::{LayeredStore, ScrubStats, Scrubber};
 #[cfg(feature = "revisions")]
 use crate::mvcc;
@@ -248,10 +250,17 @@ impl<T: Send + 'static> OpenStore<T> {
                 shrunk => shrunk?,
             }
         }
-        match unerased {
-            Some(reason) => Err(BackendError::other(backend.name(), reason.to_string()).into()),
-            None => Ok(()),
-        }
+        let Some(reason) = unerased else {
+            return Ok(());
+        };
+        Err(match reason {
+            Unerased::Reader => BackendError::other(backend.name(), reason.to_string()).into(),
+            Unerased::Damage => BackendError::corrupt(backend.name(), reason.to_string()).into(),
+            Unerased::NoRoom => {
+                let full = io::Error::new(ErrorKind::StorageFull, reason);
+                DiskError::io("vacuum", self.path(), 0, full).into()
+            }
+        })
     }
 
     /// Replaces the log's segments by one that suits the store. The last batch must stay in the log, so an empty batch

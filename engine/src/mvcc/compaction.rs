@@ -32,9 +32,9 @@ use super::entries::{
 };
 use super::error::{MvccError, Result};
 use super::keys::{LogKey, Revision};
+use super::layers::StoredBatch;
 use super::record::{ChangeKind, LogEntry};
 use super::state::MvccState;
-use super::stored::StoredBatch;
 use super::times::drop_marks;
 use super::write::BatchWriter;
 use super::{DEAD, UNDO_LOG};

@@ -7,8 +7,8 @@ use varve_types::{KeyRange, KeyValueRef};
 
 use super::error::{MvccError, Result};
 use super::keys::Revision;
+use super::layers::StoredBatch;
 use super::record::{LogEntry, VersionRecord};
-use super::stored::StoredBatch;
 use super::{LATEST, META, UNDO_LOG};
 use crate::backend::{Bounds, Direction, Peek, Placement, Read, Sums, TreeId, break_on_error};
 use crate::layered::Put;

@@ -465,7 +465,7 @@ impl LongKeys<LayeredBatch<'_>> {
 #[cfg(test)]
 mod tests {
     use crate::layered::LayeredStore;
-    use crate::mvcc::stored::{StoredBatch, StoredSnapshot};
+    use crate::mvcc::layers::{StoredBatch, StoredSnapshot};
     use std::collections::BTreeMap;
     use std::path::Path;
     use std::sync::Arc;

@@ -48,6 +48,7 @@ mod headers;
 mod history;
 mod import;
 mod keys;
+mod layers;
 mod lease;
 mod long_keys;
 mod node;
@@ -60,7 +61,6 @@ mod snapshot;
 mod space;
 mod state;
 mod store;
-mod stored;
 #[cfg(test)]
 mod tests;
 mod times;

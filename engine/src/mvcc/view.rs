@@ -14,12 +14,12 @@ use super::entries::{decode, key_value, newest_change, oldest_change, range_sums
 use super::error::{MvccError, Result};
 use super::history::{Walk, live_record, version_at};
 use super::keys::Revision;
+use super::layers::{SharedRead, StoredSnapshot};
 use super::options::{RangeEnd, RangeLimits};
 use super::range::{self, OnBreak, RangeCursor, ReadAt};
 use super::record::{LogEntry, VersionRecord};
 use super::reply::PreviousValues;
 use super::state::MvccState;
-use super::stored::{SharedRead, StoredSnapshot};
 use super::{LATEST, META, long_keys, txn};
 use crate::backend::{ALL_KEYS, Applied, Direction, MAX_TREES, Read, TreeId};
 use crate::compression::compressed;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::MutexGuard;
 
 use shuttle::thread::yield_now;
+use varve_engine::backend::Unerased;
 use varve_engine::db::{Db, Kv, Result};
 use varve_engine::disk::sim::Rng;
 use varve_engine::disk::{Disk, OpenMode, SimDisk};
@@ -78,7 +79,7 @@ impl<'w> Caller<'w> {
             (0..40, _) => self.write(store),
             (40..50, _) => self.submit(store),
             (50..58, _) => self.read(store),
-            (58..66, _) => self.upkeep("vacuum", || store.vacuum()),
+            (58..66, _) => self.upkeep("vacuum", || unless_read(store.vacuum())),
             (66..74, _) => self.upkeep("checkpoint", || store.checkpoint()),
             (74..78, _) => self.upkeep("check", || store.check()),
             (78..80, _) => self.backup(store),
@@ -300,5 +301,14 @@ fn copy_directory(from: &Path, disk: &SimDisk, to: &Path) {
             let file = disk.open(&target, OpenMode::CreateNew).unwrap();
             file.write_at(&content, 0).unwrap();
         }
+    }
+}
+
+/// Passes the result of a vacuum, unless it could not erase the state of a reader. Any caller may
+/// hold one for long.
+fn unless_read(vacuumed: Result<()>) -> Result<()> {
+    match vacuumed {
+        Err(error) if error.to_string().ends_with(&Unerased::Reader.to_string()) => Ok(()),
+        vacuumed => vacuumed,
     }
 }

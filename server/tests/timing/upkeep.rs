@@ -121,8 +121,9 @@ async fn free_space_is_returned_automatically_while_reads_continue() {
         live / MIB as f64,
         (most - full) as f64 / full as f64 * 100.0
     );
+    // The file has no free space at first, so it grows by the values that have to move.
     assert!(
-        most - full < full / 20 + 4 * MIB,
+        most - full < live as u64 + 4 * MIB,
         "{most} bytes, before {full}"
     );
     // The goal is a longest pause of 10 ms on an idle machine. The bound is loose, because a busy

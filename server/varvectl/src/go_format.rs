@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
+
 /// Prints a duration as Go's `String` does: `1.234567ms`, `2s`, `1m30s`.
 pub(crate) fn duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
@@ -103,11 +105,10 @@ fn quote_char(c: char, out: &mut String) {
     }
 }
 
-/// Returns whether Go would print `c` unescaped. Rust's standard library exposes this property only
-/// through `escape_debug`. A letter is put before `c`, so that combining marks count as printable.
+/// Returns whether Go would print `c` unescaped (`unicode.IsPrint`).
 fn is_printable(c: char) -> bool {
-    let text: String = ['a', c].iter().collect();
-    c == '\'' || text.escape_debug().count() == 2
+    use GeneralCategoryGroup::{Other, Separator};
+    c == ' ' || !matches!(c.general_category_group(), Other | Separator)
 }
 
 /// Parses the Go string literal at the start of `text`, in double quotes or backquotes.

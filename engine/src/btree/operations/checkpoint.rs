@@ -75,10 +75,6 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
         )
     };
     let state = pin.state;
-    debug_assert!(
-        state.number >= last.meta.state.number,
-        "the checkpoint would go back"
-    );
     let is_overwritten = |page| last.free_map.is_used(page);
     debug_assert!(
         !bits_of(&new_pages.without_checksum)
@@ -111,23 +107,7 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
         copies: free_map.first_copy_page(),
         older_version: None,
     };
-    debug_assert_ne!(
-        meta.page(),
-        last.meta.page(),
-        "a torn write would hit the durable meta page"
-    );
-    debug_assert!(
-        state
-            .roots
-            .iter()
-            .filter_map(|it| it.page)
-            .all(|it| free_map.is_used(it)),
-        "the free map lacks a root"
-    );
-    debug_assert!(
-        free_map.pages().all(|page| page.0 < end),
-        "the free map lies beyond the file"
-    );
+    assert_may_follow(&last.meta, &meta, &free_map);
     free_map.write(page_file, state.number, &last.free_map);
     let map_pages = free_map.replaced_by(&last.free_map);
     debug_assert!(!map_pages.iter().copied().any(is_overwritten));
@@ -156,6 +136,28 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
     last.meta = copy_meta(store, meta)?;
     truncation::after_checkpoint(store)?;
     Ok(state.applied)
+}
+
+/// Asserts that `meta` with its `free_map` may be written after the durable meta page `last`.
+fn assert_may_follow(last: &Meta, meta: &Meta, free_map: &FreeMap) {
+    let mut roots = meta.state.roots.iter().filter_map(|root| root.page);
+    debug_assert!(
+        meta.state.number >= last.state.number,
+        "the checkpoint would go back"
+    );
+    debug_assert_ne!(
+        meta.page(),
+        last.page(),
+        "a torn write would hit the durable meta page"
+    );
+    debug_assert!(
+        roots.all(|root| free_map.is_used(root)),
+        "the free map lacks a root"
+    );
+    debug_assert!(
+        free_map.pages().all(|page| page.0 < meta.end),
+        "the free map lies beyond the file"
+    );
 }
 
 /// Returns the root of the tree that is kept twice, if there is one.

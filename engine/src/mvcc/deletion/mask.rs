@@ -25,9 +25,9 @@ use crate::backend::{
 use crate::mvcc::entries::{peek_scan, scan};
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::keys::{LogKey, Revision, STATE};
+use crate::mvcc::layers::{SharedRead, StoredBatch};
 use crate::mvcc::lease::split_entry;
 use crate::mvcc::state::without_pieces;
-use crate::mvcc::stored::{SharedRead, StoredBatch};
 use crate::mvcc::{DEAD, LATEST, LEASED, META, UNDO_LOG};
 
 /// A snapshot or a batch, seen through the mask that hides the keys of deferred range deletions.

@@ -8,8 +8,8 @@ use crate::mvcc::entries::decode;
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::hash::known_hash;
 use crate::mvcc::keys::Revision;
+use crate::mvcc::layers::StoredBatch;
 use crate::mvcc::record::{ChangeKind, LogEntry, NewVersion, VersionRecord};
-use crate::mvcc::stored::StoredBatch;
 use crate::mvcc::usage::Usage;
 use crate::mvcc::{LATEST, UNDO_LOG};
 

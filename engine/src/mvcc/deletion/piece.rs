@@ -17,7 +17,7 @@ use crate::mvcc::LATEST;
 use crate::mvcc::entries::{has_metadata, peek_scan, scan, whole_unless};
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::keys::Revision;
-use crate::mvcc::stored::StoredBatch;
+use crate::mvcc::layers::StoredBatch;
 use crate::mvcc::usage::Usage;
 use crate::varint;
 

@@ -12,8 +12,8 @@ use crate::mvcc::budget::StepBudget;
 use crate::mvcc::entries::peek_scan;
 use crate::mvcc::error::Result;
 use crate::mvcc::keys::{LogKey, Revision};
+use crate::mvcc::layers::StoredBatch;
 use crate::mvcc::lease::leased_key;
-use crate::mvcc::stored::StoredBatch;
 use crate::mvcc::write::BatchWriter;
 use crate::mvcc::{DEAD, LATEST, LEASED, UNDO_LOG};
 

@@ -26,7 +26,7 @@ use super::damage::check_not_lost;
 use super::entries::scan;
 use super::error::{MvccError, Result};
 use super::keys::LOADING;
-use super::stored::{StoredBatch, StoredSnapshot};
+use super::layers::{StoredBatch, StoredSnapshot};
 use super::upgrade::StreamUpgrade;
 use super::view::View;
 use super::{DEAD, LATEST, LEASED, LEASES, META, TIMES, UNDO_LOG};

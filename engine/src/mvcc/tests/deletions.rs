@@ -23,10 +23,10 @@ use crate::mvcc::deletion::{DeletionLimits, announcement};
 use crate::mvcc::error::MvccError;
 use crate::mvcc::events::LiveEvents;
 use crate::mvcc::keys::STATE;
+use crate::mvcc::layers::StoredSnapshot;
 use crate::mvcc::options::BatchOptions;
 use crate::mvcc::snapshot::ORDER;
 use crate::mvcc::state::MvccState;
-use crate::mvcc::stored::StoredSnapshot;
 use crate::mvcc::view::View;
 use crate::mvcc::{DEAD, LATEST, META, UNDO_LOG};
 

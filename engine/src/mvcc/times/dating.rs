@@ -14,7 +14,7 @@ use crate::backend::Read;
 use crate::mvcc::TIMES;
 use crate::mvcc::damage::unless_damaged;
 use crate::mvcc::error::Result;
-use crate::mvcc::stored::StoredBatch;
+use crate::mvcc::layers::StoredBatch;
 use crate::tuning::{CLOCK_SKEW_SECONDS, CLOCK_TRUST_SECONDS};
 
 /// The in-memory state that decides which timestamps are stored for new revisions.

@@ -23,7 +23,7 @@ use super::budget::StepBudget;
 use super::entries::scan;
 use super::error::{MvccError, Result};
 use crate::backend::{Bounds, Direction, KeySpan, Read};
-use crate::mvcc::stored::StoredBatch;
+use crate::mvcc::layers::StoredBatch;
 
 pub(super) use self::dating::{Dating, copy_mark, date};
 
