@@ -76,11 +76,8 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
     };
     let state = pin.state;
     let is_overwritten = |page| last.free_map.is_used(page);
-    debug_assert!(
-        !bits_of(&new_pages.without_checksum)
-            .map(PageNumber)
-            .any(is_overwritten)
-    );
+    let new = || bits_of(&new_pages.without_checksum).map(PageNumber);
+    debug_assert!(!new().any(is_overwritten));
     let is_cold = store.is_cold();
     // From now on, a range deletion may free leaves born in or before this state without reading
     // them: see `BatchPages::is_checkpointed`.
