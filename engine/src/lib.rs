@@ -46,7 +46,7 @@
 //! # Features
 //!
 //! [`Kv`] needs no feature. With `default-features = false` the crate builds sooner, and without a
-//! compiler for C. An open that needs a missing feature fails with its name, and changes nothing.
+//! compiler for C. An open that needs one of these features fails with its name, and changes no data.
 //!
 //! | default feature | adds |
 //! |---|---|

@@ -247,7 +247,7 @@ impl Kv {
     /// ```
     ///
     /// # Errors
-    /// Returns the errors of [`Backend::snapshot`].
+    /// Returns the errors of [`Backend::snapshot`](crate::backend::Backend::snapshot).
     pub fn snapshot(&self) -> Result<KvSnapshot> {
         // The newest snapshot must be taken before `before_commit` is loaded, because a commit sets
         // `before_commit` before it publishes.

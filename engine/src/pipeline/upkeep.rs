@@ -48,7 +48,7 @@ pub trait StoreOwner {
     /// Makes a checkpoint and releases the log before it. Returns the index that it covers.
     ///
     /// # Errors
-    /// Returns the errors of [`Backend::checkpoint`] and of the log.
+    /// Returns the errors of [`LayeredStore::checkpoint`] and of the log.
     fn checkpoint(&self) -> Result<u64, Self::Error>;
 
     /// Frees up to the given number of bytes by shrinking or removing obsolete files. Returns
