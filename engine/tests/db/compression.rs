@@ -427,7 +427,9 @@ fn a_compaction_counts_the_bases_of_replaced_and_deleted_values_of_any_size_as_d
         for (key_bytes, remove) in [6, 50].into_iter().flat_map(|it| ways.map(|way| (it, way))) {
             let db = super::db_with(&SimDisk::new(), with_deltas()).unwrap();
             let keys = Vec::from_iter((1..=4).map(|key| vec![key; key_bytes]));
+            // The second version of a key makes the first one a base.
             for (seed, key) in (0..).zip(&keys) {
+                db.put(key, unique(seed, length)).unwrap();
                 db.put(key, unique(seed, length)).unwrap();
             }
             remove(&db, &keys);

@@ -71,7 +71,8 @@ fn a_store_that_has_filled_the_quota_of_a_subvolume_can_delete_and_write_again()
     assert!(count > 300, "only {count} puts fit");
     let mut deletion = WriteBatch::new();
     deletion.delete_range(..).unwrap();
-    let works = is_written(&kv, &deletion, 30) && is_written(&kv, &put(0), 30);
+    // btrfs may count freed space only at its next commit, which comes every 30 s.
+    let works = is_written(&kv, &deletion, 120) && is_written(&kv, &put(0), 120);
     // A store that waits for space could not be closed.
     run("btrfs", &["qgroup", "limit", "none", dir.to_str().unwrap()]).unwrap();
     assert!(works);

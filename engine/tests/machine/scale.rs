@@ -273,10 +273,10 @@ fn the_file_size_stays_proportional_to_the_live_data_under_overwrites() {
     );
     assert!(samples > 0);
     // An idle store shrinks by itself, except for the free space in leaves that were filled in
-    // random order.
+    // random order. Each entry there also has a checksum, and the fields of its record.
     db.compact(db.revision()).expect("compacted");
     let deadline = Instant::now() + Duration::from_secs(60);
-    while file_bytes(&db) as f64 > 1.6 * live as f64 {
+    while file_bytes(&db) as f64 > 1.8 * live as f64 {
         let now = file_bytes(&db);
         assert!(
             Instant::now() < deadline,
