@@ -127,7 +127,7 @@ impl LoadPhase {
         let counts = || self.control.counts();
         tokio::select! {
             counts = self.run(memory) => counts,
-            never = progress::show(label, total, &counts) => match never {},
+            never = progress::show(label, total, &counts) => never,
         }
     }
 

@@ -29,7 +29,7 @@ struct Layers {
     scrub_position: Mutex<Vec<u8>>,
 }
 
-/// Uses an engine without compression. It must never have had any.
+/// Adds no layer to an engine whose values are plain, as those of [`backend::open`](crate::backend::open) are.
 impl From<Arc<dyn Backend>> for LayeredStore {
     fn from(engine: Arc<dyn Backend>) -> Self {
         Self::of(engine, None, Arc::default())

@@ -45,7 +45,7 @@ pub(crate) fn check(config: &Config, ports: &Ports) -> CheckRestored {
         runtime.block_on(async {
             tokio::select! {
                 result = expect_no_history(&dialer, cluster_id, own, others) => result,
-                never = hang_up(&sockets) => match never {},
+                never = hang_up(&sockets) => never,
             }
         })
     })

@@ -75,7 +75,7 @@ async fn lose_leader(mut trial: FailoverTrial, outcome: &mut FailoverOutcome) ->
     let ended_watches = Cell::new(0);
     let (puts, span) = tokio::select! {
         ended = open_loop(FAILOVER_PUT_INTERVAL, || traffic.put(&client), script) => ended,
-        never = leader_watches::run(&watching, &ended_watches) => match never {},
+        never = leader_watches::run(&watching, &ended_watches) => never,
     };
     let loss = LeaderLoss::new(&puts, trial.leader, &span?, ended_watches.get());
     outcome.losses.push(loss);
@@ -130,7 +130,7 @@ async fn cut_link(trial: FailoverTrial, outcome: &mut FailoverOutcome) -> Result
     };
     let (puts, span) = tokio::select! {
         ended = load => ended,
-        never = watcher.run(&client) => match never {},
+        never = watcher.run(&client) => never,
     };
     let span = span?;
     let pause = longest_pause(&puts, &span);

@@ -122,7 +122,7 @@ async fn soak(
     );
     let ended = tokio::select! {
         ended = keeper.run() => ended,
-        never = load.run(args.rate) => match never {},
+        never = load.run(args.rate) => never,
     };
     let rate = load.writes.get() as f64 / clock.now().as_secs_f64();
     println!("\n{rate:.1} updates in a second of the members");

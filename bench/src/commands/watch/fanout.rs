@@ -107,7 +107,7 @@ impl<'a> Fanout<'a> {
         let done = tokio::select! {
             ended = follow => ended.map(drop),
             delivered = deliver(args, rate, cluster, worker) => delivered,
-            never = progress::show(&label, Total::Time(args.duration), &counts) => match never {},
+            never = progress::show(&label, Total::Time(args.duration), &counts) => never,
         };
         cluster.check_alive()?;
         done.map_err(|what| Error::failed(target, what))?;

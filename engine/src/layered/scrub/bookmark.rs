@@ -42,8 +42,8 @@ pub(super) struct Place {
     /// The WAL position that the scrub has reached. `None` while it still verifies the store, which comes
     /// first.
     pub(super) lsn: Option<Lsn>,
-    /// The storage engine's opaque cursor for resuming its scrub, from
-    /// The position of [`Scrub::scrub_step`](crate::backend::Scrub::scrub_step).
+    /// The storage engine's opaque cursor for resuming its scrub: the position of
+    /// [`Scrub::scrub_step`](crate::backend::Scrub::scrub_step).
     pub(super) position: Vec<u8>,
 }
 

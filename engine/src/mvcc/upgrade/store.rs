@@ -108,21 +108,15 @@ impl Progress {
 
     /// Writes the new state record.
     fn finish(mut self, batch: &mut LayeredBatch<'_>) -> Result<()> {
-        let read = &*batch;
+        let read = &**batch;
         let all = (Bound::Unbounded, Bound::Unbounded);
-        peek_scan(
-            &**read,
-            LATEST,
-            all,
-            Direction::Forward,
-            &mut |key, found| {
-                let found = whole_unless(&**read, LATEST, key, found, has_metadata)?;
-                let record = decode(LATEST, key, &found.bytes)?;
-                let value_bytes = found.length - found.bytes.len() + record.value.len();
-                self.upgrade.count_key(key, value_bytes);
-                Ok(ControlFlow::Continue(()))
-            },
-        )?;
+        peek_scan(read, LATEST, all, Direction::Forward, &mut |key, found| {
+            let found = whole_unless(read, LATEST, key, found, has_metadata)?;
+            let record = decode(LATEST, key, &found.bytes)?;
+            let value_bytes = found.length - found.bytes.len() + record.value.len();
+            self.upgrade.count_key(key, value_bytes);
+            Ok(ControlFlow::Continue(()))
+        })?;
         Ok(batch.put(META, STATE, &self.upgrade.state.encode())?)
     }
 }

@@ -48,7 +48,8 @@ impl LeaseClock {
 
     /// Advances by one tick, except during an outage and in the grace period after a long one.
     pub(super) fn tick(&mut self, raft: &RaftNode) {
-        let (now, decided) = (self.now, self.now - self.held());
+        let now = self.now;
+        let decided = now - self.held();
         self.advance(raft);
         debug_assert!(self.now <= now + 1, "a lease would expire early");
         debug_assert!(

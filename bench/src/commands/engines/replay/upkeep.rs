@@ -54,7 +54,7 @@ pub(super) fn with_upkeep<'b, T>(
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| pipeline::run(&mut UpkeepTask::new(owner, requests, schedule)));
         let result = work(Maintained {
-            backend: &*backend,
+            backend,
             checkpoints,
             upkeep: Upkeep::default(),
             position,

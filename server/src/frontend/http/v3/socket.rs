@@ -110,7 +110,7 @@ async fn serve(caller: Caller<'_>, path: &str, connection: Upgraded) {
     let (sender, messages) = mpsc::channel(WAITING_MESSAGES);
     let ended = tokio::select! {
         ended = answer(&socket, caller, path, messages) => ended,
-        never = delay_stop(service, &socket), if is_finite => match never {},
+        never = delay_stop(service, &socket), if is_finite => never,
         interruption = receive(&socket, service, method, sender) => Err(interruption),
         // Close the stream when this member leaves, so that the client resumes at another member.
         failure = api::member_left(service), if is_endless => {
