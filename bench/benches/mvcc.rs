@@ -128,6 +128,7 @@ fn bench_reads(criterion: &mut Criterion, name: &str, view: &View, keys: &[Key])
             events: 1000,
             bytes: usize::MAX,
             scanned: usize::MAX,
+            gap: usize::MAX,
         };
         let from = 2 + i64::from(from.below(view.revision() as u32 - 1001));
         let from = Revision::first_of(from);

@@ -242,7 +242,7 @@ pub(crate) const VACUUM_BACKOFF_DOUBLINGS: u32 = 6;
 /// The applier's polling interval while a vacuum waits for the next checkpoint.
 pub(crate) const VACUUM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The checkpoint task's polling interval while a caller waits for a vacuum, which needs many checkpoints.
-pub(crate) const AWAITED_VACUUM_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const AWAITED_VACUUM_INTERVAL: Duration = Duration::from_millis(5);
 /// The polling interval of a caller that waits for a vacuum.
 pub(crate) const VACUUM_CALLER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Bytes that one step truncates from a file while the store is being written. The file system blocks
@@ -321,7 +321,7 @@ pub(crate) const LOAD_CHECKPOINT_BYTES: usize = 64 << 20;
 
 /// Minimum length of a value that is compressed, alone or as a delta. A shorter value saves too few
 /// bytes to justify the CPU time.
-pub(crate) const MIN_DELTA_BYTES: usize = 192;
+pub(crate) const MIN_DELTA_BYTES: usize = 256;
 
 /// Minimum length of a value that is compressed alone with zstd, except in a `Kv`. A shorter one gets
 /// LZ4, which is several times as fast, and saves nearly as much of it.
@@ -407,6 +407,14 @@ pub(crate) const SWEEP_SPARE_BYTES: usize = 256 << 10;
 /// Maximum combined bytes of key and value for which `Placement::Near` keeps the value in its leaf.
 /// Larger entries are stored as by a normal put.
 pub(crate) const MAX_NEAR_BYTES: usize = 512;
+
+// ---- Ranges at an old revision ----
+
+/// The bytes of values that a scan reads in the time of one lookup of a key that is in the CPU's cache.
+pub(crate) const LOOKUP_COST_BYTES: usize = 512;
+/// Bytes of newer values that a range at an old revision may read in vain, before it looks up only the values
+/// that it needs.
+pub(crate) const MAX_WASTED_SCAN_BYTES: usize = 16 << 10;
 
 // ---- Large deletions ----
 

@@ -43,21 +43,25 @@ fn take_long(input: &mut &[u8]) -> Option<u64> {
 }
 
 /// Takes a non-negative `i64`.
+#[inline]
 pub(crate) fn take_i64(input: &mut &[u8]) -> Option<i64> {
     i64::try_from(take(input)?).ok()
 }
 
 /// Takes a `u32`.
+#[inline]
 pub(crate) fn take_u32(input: &mut &[u8]) -> Option<u32> {
     u32::try_from(take(input)?).ok()
 }
 
 /// Takes a length.
+#[inline]
 pub(crate) fn take_usize(input: &mut &[u8]) -> Option<usize> {
     usize::try_from(take(input)?).ok()
 }
 
 /// Takes `length` bytes off the front of `input`.
+#[inline]
 pub(crate) fn take_bytes<'a>(input: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
     let (bytes, rest) = input.split_at_checked(length)?;
     *input = rest;

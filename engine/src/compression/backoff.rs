@@ -6,16 +6,16 @@ const SAMPLES: usize = 64;
 const SAMPLED_RUNS: usize = 4;
 /// The number of distinct byte values from which a sample counts as random. A sample of random
 /// bytes has 57 on average, and fewer than 50 once in 1,000 times. Base64 has 41.
-const RANDOM_DISTINCT: u32 = 50;
+const RANDOM_DISTINCT: u8 = 50;
 
 /// Returns whether a sample of `bytes` is as varied as random bytes. Takes constant time.
 pub(crate) fn looks_random(bytes: &[u8]) -> bool {
     let step = (bytes.len() / SAMPLES).max(1);
-    let mut seen = [false; 256];
+    let mut seen = [0_u8; 256];
     for byte in bytes.iter().step_by(step).take(SAMPLES) {
-        seen[usize::from(*byte)] = true;
+        seen[usize::from(*byte)] = 1;
     }
-    seen.into_iter().map(u32::from).sum::<u32>() >= RANDOM_DISTINCT
+    seen.iter().sum::<u8>() >= RANDOM_DISTINCT
 }
 
 /// Takes a few short samples from `piece`, which holds many values, and returns whether all of them

@@ -323,7 +323,7 @@ impl Check<'_> {
         let replaced = change.replaced();
         rule(replaced.is_some(), "not a record")?;
         let replaced = replaced.flatten();
-        let version = version_at(self.read, change.key, revision)?;
+        let version = version_at(self.read, change.key, revision, true)?;
         let new = version.as_ref().and_then(|version| version.record());
         // Finding no version at all means that the key's tombstone is missing.
         let reached = new.is_some_and(|new| new.modified == revision);

@@ -16,7 +16,7 @@
 //! append-only list.) Every entry that the walk reads is newer than the target, so it is
 //! never compacted.
 
-use std::borrow::Cow;
+use std::collections::HashMap;
 use std::ops::{Bound, ControlFlow};
 
 use varve_types::KeyRange;
@@ -31,82 +31,97 @@ use super::keys::Revision;
 use super::range::Filter;
 use super::record::VersionRecord;
 use super::{DEAD, LATEST, UNDO_LOG};
-use crate::backend::{Bounds, Direction, Read, TreeId};
+use crate::backend::{Bounds, Direction, Peek, Read, TreeId};
+use crate::tuning::{LOOKUP_COST_BYTES, MAX_WASTED_SCAN_BYTES};
 
 /// A version of a key, and the stored bytes that hold it.
 pub(super) struct Version<'r> {
-    bytes: Cow<'r, [u8]>,
+    entry: Peek<'r>,
     record_at: usize,
 }
 
-impl Version<'_> {
+impl<'r> Version<'r> {
+    fn of_head(entry: Peek<'r>) -> Self {
+        Self {
+            entry,
+            record_at: 0,
+        }
+    }
+
     /// Returns the record. It was decoded once before, so this succeeds.
     pub(super) fn record(&self) -> Option<VersionRecord<'_>> {
-        VersionRecord::decode(self.bytes.get(self.record_at..)?)
+        VersionRecord::decode(self.entry.bytes.get(self.record_at..)?)
+    }
+
+    /// Returns the number of bytes at the end of the value that [`Version::record`] lacks.
+    fn unread(&self) -> usize {
+        self.entry.length - self.entry.bytes.len()
     }
 }
 
-/// Returns the version of `key` that was the newest at `target`. It may be a tombstone.
+/// Returns the version of `key` that was the newest at `target`. It may be a tombstone. Reads no other
+/// version's value. Unless the caller `needs_value`, the version may have only the beginning of its own.
 pub(super) fn version_at<'r>(
     read: &'r dyn Read,
     key: &[u8],
     target: Revision,
+    needs_value: bool,
 ) -> Result<Option<Version<'r>>> {
-    match read.get(LATEST, key)? {
-        Some(head) => from_head(read, LATEST, key, head, target, true),
-        None => version_of_deleted(read, key, target, true),
-    }
+    from_head(
+        read,
+        key,
+        head_at(read, key, target, needs_value)?,
+        target,
+        needs_value,
+    )
 }
 
-/// Returns the same version as [`version_at`], but reads no other version's value. Unless it
-/// `needs_value`, the version may have only the beginning of its own.
-fn peek_version_at<'r>(
+/// The entry at which the search for a version begins, and its tree.
+type Head<'r> = (TreeId, Peek<'r>);
+
+/// Returns the head of `key`. It has its whole value if the caller `needs_value` and it is not newer than `target`.
+fn head_at<'r>(
     read: &'r dyn Read,
     key: &[u8],
     target: Revision,
     needs_value: bool,
-) -> Result<Option<Version<'r>>> {
+) -> Result<Option<Head<'r>>> {
     let suffices = |bytes: &[u8]| {
         VersionRecord::decode(bytes).is_some_and(|head| !needs_value || head.modified > target)
     };
     match peek(read, LATEST, key, suffices)? {
-        Some(head) => from_head(read, LATEST, key, head.bytes, target, needs_value),
-        None => version_of_deleted(read, key, target, needs_value),
+        Some(head) => Ok(Some((LATEST, head))),
+        None => head_of_deleted(read, key, target),
     }
 }
 
-/// Returns the version that was the newest at `target`, for a key that is not live. It may be a tombstone.
-fn version_of_deleted<'r>(
+/// Returns the same as [`head_at`] for a key that is not live.
+fn head_of_deleted<'r>(
     read: &'r dyn Read,
     key: &[u8],
     target: Revision,
-    needs_value: bool,
-) -> Result<Option<Version<'r>>> {
+) -> Result<Option<Head<'r>>> {
     if let Some(head) = unswept(read, key, target)? {
-        return from_head(read, LATEST, key, head, target, needs_value);
+        return Ok(Some((LATEST, Peek::whole(head))));
     }
-    let tombstone = read.get(DEAD, key)?;
-    tombstone.map_or(Ok(None), |head| {
-        from_head(read, DEAD, key, head, target, needs_value)
-    })
+    Ok(read.get(DEAD, key)?.map(|head| (DEAD, Peek::whole(head))))
 }
 
 fn from_head<'r>(
     read: &'r dyn Read,
-    tree: TreeId,
     key: &[u8],
-    bytes: Cow<'r, [u8]>,
+    head: Option<Head<'r>>,
     target: Revision,
     needs_value: bool,
 ) -> Result<Option<Version<'r>>> {
-    let head = decode(tree, key, &bytes)?;
+    let Some((tree, entry)) = head else {
+        return Ok(None);
+    };
+    let head = decode(tree, key, &entry.bytes)?;
     if head.modified > target {
         return older_version(read, key, &head, target, needs_value);
     }
-    Ok(Some(Version {
-        bytes,
-        record_at: 0,
-    }))
+    Ok(Some(Version::of_head(entry)))
 }
 
 /// Returns the version of `key` that was the newest at `target`. The search starts at `newer`, a
@@ -119,9 +134,26 @@ pub(super) fn older_version<'r>(
     target: Revision,
     needs_value: bool,
 ) -> Result<Option<Version<'r>>> {
-    let mut step = next_step(newer, target)
-        .ok_or_else(|| MvccError::damaged(LATEST, key, "invalid anchors"))?;
+    let step = first_step(key, newer, target)?;
+    walk_back(read, key, step, target, needs_value, |_| ())
+}
+
+fn first_step(key: &[u8], newer: &VersionRecord<'_>, target: Revision) -> Result<Revision> {
+    next_step(newer, target).ok_or_else(|| MvccError::damaged(LATEST, key, "invalid anchors"))
+}
+
+/// Returns the same as [`older_version`], but starts at `step`, a change of the key after `target`. Calls
+/// `pass` with each change that it reads.
+fn walk_back<'r>(
+    read: &'r dyn Read,
+    key: &[u8],
+    mut step: Revision,
+    target: Revision,
+    needs_value: bool,
+    mut pass: impl FnMut(Revision),
+) -> Result<Option<Version<'r>>> {
     loop {
+        pass(step);
         let log_key = step.log_key();
         let damaged = |what| MvccError::damaged(UNDO_LOG, &log_key, what);
         let found = peek(read, UNDO_LOG, &log_key, has_all_metadata)?
@@ -141,8 +173,8 @@ pub(super) fn older_version<'r>(
             continue;
         }
         let record_at = found.bytes.len() - change.undo.len();
-        let bytes = whole_unless(read, UNDO_LOG, &log_key, found, |_| !needs_value)?.bytes;
-        return Ok(Some(Version { bytes, record_at }));
+        let entry = whole_unless(read, UNDO_LOG, &log_key, found, |_| !needs_value)?;
+        return Ok(Some(Version { entry, record_at }));
     }
 }
 
@@ -158,21 +190,79 @@ fn next_step(record: &VersionRecord<'_>, target: Revision) -> Option<Revision> {
     Some(farthest.copied().unwrap_or(record.modified))
 }
 
+/// Finds versions in the order of their revisions, as a replay needs them.
+///
+/// A walk to one version passes newer ones. The walk to the key's next version starts at the oldest
+/// of those instead of the head, so it takes about two steps, however many versions the key has.
+#[derive(Default)]
+pub(super) struct Trails {
+    /// For each key with many later versions, the changes that walks have passed, newest first.
+    passed: HashMap<Vec<u8>, Vec<Revision>>,
+}
+
+impl Trails {
+    /// Returns the same as [`version_at`], with the whole value.
+    pub(super) fn version_at<'r>(
+        &mut self,
+        read: &'r dyn Read,
+        key: &[u8],
+        target: Revision,
+    ) -> Result<Option<Version<'r>>> {
+        if let Some(trail) = self.passed.get_mut(key) {
+            trail.truncate(trail.partition_point(|step| *step > target));
+            if let Some(step) = trail.pop() {
+                return walk_back(read, key, step, target, true, |step| trail.push(step));
+            }
+        }
+        let Some((tree, entry)) = head_at(read, key, target, true)? else {
+            return Ok(None);
+        };
+        let head = decode(tree, key, &entry.bytes)?;
+        if head.modified <= target {
+            return Ok(Some(Version::of_head(entry)));
+        }
+        let mut trail = Vec::new();
+        let step = first_step(key, &head, target)?;
+        let version = walk_back(read, key, step, target, true, |step| trail.push(step))?;
+        if trail.len() >= MIN_TRAIL_STEPS {
+            self.passed.insert(key.to_vec(), trail);
+        }
+        Ok(version)
+    }
+}
+
+/// The number of steps from which a walk is worth remembering.
+const MIN_TRAIL_STEPS: usize = 3;
+
 /// Called for each key with its record, until it returns `Break`.
 pub(super) type VersionVisitor<'v> =
     dyn FnMut(&[u8], &VersionRecord<'_>) -> Result<ControlFlow<()>> + 'v;
+
+/// The part of each version that the visitor of a walk needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Detail {
+    /// Only its key. The visitor may get the record of a newer version.
+    Key,
+    /// Its record. The visitor may get only the beginning of the value.
+    Fields,
+    /// Its record with the whole value.
+    Value,
+}
 
 /// The options for walking a range.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Walk {
     pub(super) direction: Direction,
-    /// If false, the visitor may get only the beginning of each value.
-    pub(super) needs_values: bool,
-    /// The same holds for the keys that do not pass this filter.
+    pub(super) detail: Detail,
+    /// The visitor needs no value of the keys that do not pass this filter.
     pub(super) filter: Filter,
 }
 
 impl Walk {
+    fn needs_values(self) -> bool {
+        self.detail == Detail::Value
+    }
+
     /// Calls `visit` with the newest versions within `bounds`, and the full lengths of their
     /// values. A budget is therefore charged the same, whether or not the engine returns only the
     /// beginning of a value.
@@ -182,21 +272,24 @@ impl Walk {
         bounds: Bounds<'_>,
         visit: &mut impl FnMut(&[u8], &VersionRecord<'_>, usize) -> Result<ControlFlow<()>>,
     ) -> Result<()> {
-        let mut pass = |key: &[u8], bytes: &[u8], unread: usize| {
-            let record = decode(LATEST, key, bytes)?;
-            visit(key, &record, record.value.len() + unread)
-        };
-        if self.needs_values && self.filter == Filter::NONE {
+        if self.needs_values() && self.filter == Filter::NONE {
             return scan(read, LATEST, bounds, self.direction, &mut |key, bytes| {
-                pass(key, bytes, 0)
+                let record = decode(LATEST, key, bytes)?;
+                visit(key, &record, record.value.len())
             });
         }
         peek_scan(read, LATEST, bounds, self.direction, &mut |key, found| {
-            let mut found = whole_unless(read, LATEST, key, found, has_fields)?;
-            if self.needs_values && self.filter.passes(&decode(LATEST, key, &found.bytes)?) {
-                found = whole_unless(read, LATEST, key, found, |_| false)?;
+            let lacks_value = |record: &VersionRecord<'_>| {
+                self.needs_values() && !found.is_whole() && self.filter.passes(record)
+            };
+            if let Some(record) = VersionRecord::decode(&found.bytes).filter(|it| !lacks_value(it))
+            {
+                let unread = found.length - found.bytes.len();
+                return visit(key, &record, record.value.len() + unread);
             }
-            pass(key, &found.bytes, found.length - found.bytes.len())
+            let found = whole_unless(read, LATEST, key, found, |_| false)?;
+            let record = decode(LATEST, key, &found.bytes)?;
+            visit(key, &record, record.value.len())
         })
     }
 }
@@ -215,7 +308,7 @@ pub(super) fn walk_latest_from(
         return Ok(None);
     }
     if let KeyRange::One(key) = range {
-        let found = if walk.needs_values {
+        let found = if walk.needs_values() {
             read.get(LATEST, key)?
         } else {
             peek(read, LATEST, key, has_fields)?.map(|found| found.bytes)
@@ -260,7 +353,7 @@ pub(super) fn walk_at(
     }
     let target = Revision::last_of(revision);
     if let KeyRange::One(key) = range {
-        let version = peek_version_at(read, key, target, way.needs_values)?;
+        let version = version_at(read, key, target, way.needs_values())?;
         if let Some(record) = live_record(version.as_ref()) {
             let _ = visit(key, &record)?;
         }
@@ -276,6 +369,7 @@ pub(super) fn walk_at(
         way,
         budget,
         visit,
+        wasted_bytes: 0,
         end: None,
     };
     // Deleted keys are read in chunks. One scan then reads the live keys in each chunk's range.
@@ -331,6 +425,9 @@ struct OldWalk<'r, 'v> {
     way: Walk,
     budget: &'r mut StepBudget,
     visit: &'r mut VersionVisitor<'v>,
+    /// The bytes of newer values that the scan has read in vain, less the cost of the lookups that it has
+    /// saved. From [`MAX_WASTED_SCAN_BYTES`] on, the walk looks up each value that it needs.
+    wasted_bytes: usize,
     /// Why this scan of an old revision stopped: `Some(Some(key))` if it reached its work limit at
     /// `key`, `Some(None)` if the caller's callback stopped it. `None` while it runs.
     end: Option<Option<Vec<u8>>>,
@@ -379,33 +476,90 @@ impl OldWalk<'_, '_> {
     /// Visits the live keys within `bounds` and the `dead` ones, in order.
     fn merge(&mut self, bounds: Bounds<'_>, dead: &[Vec<u8>]) -> Result<()> {
         let mut dead = dead.iter().map(Vec::as_slice).peekable();
-        let read = self.read;
-        let way = self.way;
-        let target = self.target;
-        let is_forward = way.direction == Direction::Forward;
-        way.scan_latest(read, bounds, &mut |key, head, value_bytes| {
-            while let Some(deleted) = dead.next_if(|deleted| (*deleted < key) == is_forward) {
-                let version = version_of_deleted(read, deleted, target, true)?;
-                if self.pass_old(deleted, version)?.is_break() {
+        let direction = self.way.direction;
+        let mut after = None;
+        loop {
+            let heads = self.way_of_heads();
+            let from = after.take();
+            let rest = bounds_after(bounds, direction, from.as_deref());
+            heads.scan_latest(self.read, rest, &mut |key, head, value_bytes| {
+                let is_before =
+                    |deleted: &&[u8]| (*deleted < key) == (direction == Direction::Forward);
+                while let Some(deleted) = dead.next_if(is_before) {
+                    if self.pass_deleted(deleted)?.is_break() {
+                        return Ok(ControlFlow::Break(()));
+                    }
+                }
+                let flow = self.pass_live(key, head, value_bytes)?;
+                if flow.is_continue() && self.way_of_heads().filter != heads.filter {
+                    after = Some(key.to_vec());
                     return Ok(ControlFlow::Break(()));
                 }
+                Ok(flow)
+            })?;
+            if after.is_none() {
+                break;
             }
-            if head.modified <= target {
-                self.pass(key, Some(head), value_bytes)
-            } else {
-                self.pass_old(key, older_version(read, key, head, target, true)?)
-            }
-        })?;
+        }
         while let Some(deleted) = dead.next().filter(|_| self.end.is_none()) {
-            let _ = self.pass_old(deleted, version_of_deleted(read, deleted, target, true)?)?;
+            let _ = self.pass_deleted(deleted)?;
         }
         Ok(())
+    }
+
+    /// Returns the way to scan the newest versions. A scan of all values is the fastest, unless many of
+    /// them are newer than the target.
+    fn way_of_heads(&self) -> Walk {
+        if self.wasted_bytes < MAX_WASTED_SCAN_BYTES {
+            return self.way;
+        }
+        Walk {
+            filter: self.way.filter.up_to(self.target.main),
+            ..self.way
+        }
+    }
+
+    /// Passes the old version of a key whose newest version is `head`.
+    fn pass_live(
+        &mut self,
+        key: &[u8],
+        head: &VersionRecord<'_>,
+        value_bytes: usize,
+    ) -> Result<ControlFlow<()>> {
+        let is_newer = head.modified > self.target;
+        if self.way.needs_values() && self.wasted_bytes < MAX_WASTED_SCAN_BYTES {
+            self.wasted_bytes = if is_newer {
+                self.wasted_bytes + value_bytes
+            } else {
+                self.wasted_bytes.saturating_sub(LOOKUP_COST_BYTES)
+            };
+        }
+        let was_created = head.create <= self.target.main;
+        if self.way.detail == Detail::Key && was_created {
+            return self.pass(key, Some(head), 0);
+        }
+        if !is_newer {
+            return self.pass(key, Some(head), value_bytes);
+        }
+        if !was_created && head.is_of_first_life() {
+            return self.pass(key, None, 0);
+        }
+        let needs_value = self.way.needs_values();
+        let version = older_version(self.read, key, head, self.target, needs_value)?;
+        self.pass_old(key, version)
+    }
+
+    fn pass_deleted(&mut self, key: &[u8]) -> Result<ControlFlow<()>> {
+        let head = head_of_deleted(self.read, key, self.target)?;
+        let version = from_head(self.read, key, head, self.target, self.way.needs_values())?;
+        self.pass_old(key, version)
     }
 
     fn pass_old(&mut self, key: &[u8], version: Option<Version<'_>>) -> Result<ControlFlow<()>> {
         self.budget.spend_lookup();
         let record = live_record(version.as_ref());
-        let value_bytes = record.map_or(0, |record| record.value.len());
+        let unread = version.as_ref().map_or(0, Version::unread);
+        let value_bytes = record.map_or(0, |record| record.value.len() + unread);
         self.pass(key, record.as_ref(), value_bytes)
     }
 

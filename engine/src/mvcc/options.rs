@@ -146,6 +146,8 @@ pub struct EventLimits {
     pub bytes: usize,
     /// Maximum number of history entries that one call reads, including those outside the watched key range.
     pub scanned: usize,
+    /// Maximum number of history entries in a row that one call reads outside the watched key range.
+    pub gap: usize,
 }
 
 impl Default for EventLimits {
@@ -154,6 +156,7 @@ impl Default for EventLimits {
             events: 1000,
             bytes: 1 << 20,
             scanned: 100_000,
+            gap: usize::MAX,
         }
     }
 }
@@ -168,6 +171,10 @@ pub struct EventsEnd {
     pub done: bool,
     /// Number of watch events that the call replayed.
     pub events: usize,
+    /// Number of history entries that the call read.
+    pub scanned: usize,
+    /// Number of history entries outside the watched key range that the call read after its last event.
+    pub gap: usize,
 }
 
 /// How much one step of a range may read ([`super::View::range_step`]). Every step reads at least

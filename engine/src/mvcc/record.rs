@@ -146,6 +146,11 @@ impl<'a> VersionRecord<'a> {
         })
     }
 
+    /// Returns whether the history of this live version begins with the put that created its key.
+    pub(super) fn is_of_first_life(&self) -> bool {
+        u64::try_from(self.version) == Ok(self.depth)
+    }
+
     pub(super) fn with_value(self, value: &'a [u8]) -> Self {
         Self { value, ..self }
     }

@@ -34,7 +34,7 @@ impl View {
         if newest.main < compacted {
             return Ok(());
         }
-        let mut next = version_at(read, key, newest)?;
+        let mut next = version_at(read, key, newest, true)?;
         while let Some(version) = next {
             let record = version.record();
             let record = record.ok_or_else(|| MvccError::damaged(LATEST, key, "not a record"))?;

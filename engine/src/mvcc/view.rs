@@ -12,7 +12,7 @@ use super::check::{self, MvccReport};
 use super::deletion::Mask;
 use super::entries::{decode, key_value, newest_change, oldest_change, range_sums};
 use super::error::{MvccError, Result};
-use super::history::{Walk, live_record, version_at};
+use super::history::{Detail, Walk, live_record, version_at};
 use super::keys::Revision;
 use super::layers::{SharedRead, StoredSnapshot};
 use super::options::{RangeEnd, RangeLimits};
@@ -239,7 +239,7 @@ impl View {
             ReadAt::Latest => return self.get(key, found),
             ReadAt::Revision(revision) => Revision::last_of(revision),
         };
-        let version = self.noted(version_at(self.read(), key, revision))?;
+        let version = self.noted(version_at(self.read(), key, revision, true))?;
         let live = live_record(version.as_ref());
         Ok(live.map(|record| found(key_value(key, &record))))
     }
@@ -263,7 +263,7 @@ impl View {
         let visit = &mut |key: &[u8], record: &VersionRecord<'_>| Ok(visit(key_value(key, record)));
         let walk = Walk {
             direction,
-            needs_values: true,
+            detail: Detail::Value,
             filter: range::Filter::NONE,
         };
         self.noted(range::walk(read, at, range, None, walk, budget, visit).map(drop))

@@ -70,6 +70,7 @@ pub async fn watch(
         watches: BTreeMap::new(),
         ready: Arc::default(),
         next_id: 0,
+        flushed: 0,
         proven: None,
         needs_leader: gate.needs_leader,
     };
@@ -106,6 +107,8 @@ struct WatchCall<'s> {
     ready: Arc<Ready>,
     /// The next candidate id for a watch whose client did not choose an id.
     next_id: i64,
+    /// The revision up to which only the ready watches can have unsent events, by the last progress request.
+    flushed: i64,
     /// The client of the last admitted watch, and the key that signed tokens then.
     proven: Option<(Guarded, Vec<u8>)>,
     needs_leader: bool,
@@ -154,8 +157,7 @@ impl WatchCall<'_> {
                 self.out.send(last).await?;
             }
         } else if request.progress_request.is_some() {
-            let all: Vec<_> = self.watches.keys().copied().collect();
-            self.report(&all, NO_WATCH).await?;
+            self.report_all().await?;
         }
         Ok(())
     }
@@ -311,21 +313,38 @@ impl WatchCall<'_> {
         }
     }
 
-    /// Sends the events of these watches up to the newest revision, and then reports that revision
-    /// as progress. As in etcd, no progress is reported while a watch has a later start revision,
-    /// because its client would then resume before that start revision.
-    async fn report(&mut self, ids: &[i64], reported_id: i64) -> Result<(), WireError> {
+    /// Answers a progress request. As in etcd, no progress is reported while a watch has a later start
+    /// revision, because its client would then resume before that start revision.
+    async fn report_all(&mut self) -> Result<(), WireError> {
+        let announced = self.service.hub.announced();
         let revision = self.revision();
-        let mut watches = ids.iter().filter_map(|id| self.watches.get(id));
-        if watches.any(|open| open.cursor.revision() > revision) {
+        if self.watches.values().any(|open| open.is_after(revision)) {
             return Ok(());
         }
-        for id in ids {
-            while self.send(*id, revision).await? {}
+        let unsent: Vec<_> = if revision <= announced.max(self.flushed) {
+            let ready = self.ready.ids.lock();
+            ready.iter().map(|id| id.cast_signed()).collect()
+        } else {
+            self.watches.keys().copied().collect()
+        };
+        for id in unsent {
+            while self.send(id, revision).await? {}
         }
-        if reported_id == NO_WATCH || self.watches.contains_key(&reported_id) {
-            let progress = message(self.service, revision, reported_id);
-            self.out.send(progress).await?;
+        self.flushed = revision;
+        let progress = message(self.service, revision, NO_WATCH);
+        self.out.send(progress).await
+    }
+
+    /// Sends the events of a watch up to the newest revision, and then reports that revision as its
+    /// progress, unless it starts later.
+    async fn report(&mut self, id: i64) -> Result<(), WireError> {
+        let revision = self.revision();
+        if (self.watches.get(&id)).is_none_or(|open| open.is_after(revision)) {
+            return Ok(());
+        }
+        while self.send(id, revision).await? {}
+        if self.watches.contains_key(&id) {
+            self.out.send(message(self.service, revision, id)).await?;
         }
         Ok(())
     }
@@ -350,7 +369,7 @@ impl WatchCall<'_> {
             }
         }
         for id in quiet {
-            self.report(&[id], id).await?;
+            self.report(id).await?;
         }
         Ok(())
     }
@@ -378,6 +397,11 @@ struct OpenWatch {
 }
 
 impl OpenWatch {
+    /// Returns whether the watch has passed `revision`, or starts after the next one.
+    fn is_after(&self, revision: i64) -> bool {
+        self.cursor.revision() > revision
+    }
+
     /// Sends one watch response, in fragments if needed, if there are events up to revision `last`.
     /// Returns whether the watch has caught up, so that the hub will signal its next event. Fails
     /// if one revision needs more than half of the connections' memory budget, and that much is not

@@ -4,6 +4,9 @@
 //! all at the revision of the first reply. Such a revision stays readable for its reader when it is
 //! compacted, as long as the reader makes progress. Each reader holds it for itself: a reply with
 //! its [`ReplyProgress`], and a client between two pages with a [`Bookmark`].
+//!
+//! Each page also tells the number of keys up to the end of the range. Counting them at an old revision
+//! takes a scan, so the bookmark keeps that number for the next page.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -12,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use varve_engine::mvcc::{MvccError, RangeCursor, RangeEnd, RangeLimits, View};
-use varve_types::{KeyRange, KeyValueRef, RangeRequest};
+use varve_types::{KeyRange, KeyValueRef, RangeRequest, SortOrder, SortTarget};
 
 use crate::tuning::HISTORY_READER_TIMEOUT;
 
@@ -47,6 +50,8 @@ struct Bookmark {
     /// The page size in keys of this paginated range read. It helps to tell this reader's next request from
     /// those of other readers of the same range.
     limit: i64,
+    /// The number of keys in the range after `reached`, if it is known.
+    keys_left: Option<i64>,
     readers: usize,
     read_at: Instant,
 }
@@ -57,6 +62,28 @@ impl Bookmark {
     fn covers(&self, key: &[u8]) -> bool {
         key > &self.start[..] && key <= &KeyRange::prefix_end(&self.reached)[..]
     }
+
+    /// Returns the number of keys in the range from `key` on, if `key` is `reached` or its successor.
+    fn count_from(&self, key: &[u8]) -> Option<i64> {
+        match key.strip_prefix(&self.reached[..])? {
+            [] => Some(self.keys_left? + 1),
+            [0] => self.keys_left,
+            _ => None,
+        }
+    }
+}
+
+/// Returns the number of keys in the range after the page that answers `request`, if it follows from the `end`.
+fn keys_left(request: &RangeRequest<'_>, end: RangeEnd) -> Option<i64> {
+    let filters = [
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+    ];
+    let is_ascending =
+        request.sort_target == SortTarget::Key && request.sort_order != SortOrder::Descend;
+    (end.more && is_ascending && filters == [0; 4]).then(|| end.count - request.limit)
 }
 
 #[derive(Debug, Default)]
@@ -89,8 +116,9 @@ impl Readers {
 
 impl Paging {
     /// Updates the bookmark of a paginated range read after one page, whose last key is `reached`.
-    /// Removes the bookmark if `more` is false, because that page was the last.
-    fn turn(&self, request: &RangeRequest<'_>, reached: Vec<u8>, more: bool, now: Instant) {
+    /// Removes the bookmark if that page was the last.
+    fn turn(&self, request: &RangeRequest<'_>, reached: Vec<u8>, page: RangeEnd, now: Instant) {
+        let more = page.more;
         let key = request.key;
         let end = request.range_end;
         if request.revision <= 0 || end.is_empty() || key.len() + end.len() > MAX_KEY_BYTES {
@@ -122,6 +150,7 @@ impl Paging {
         {
             Some(same) if more => {
                 same.readers += 1;
+                same.keys_left = same.keys_left.or(keys_left(request, page));
                 same.read_at = same.read_at.max(read_at);
                 same.start = start.min(std::mem::take(&mut same.start));
             }
@@ -129,6 +158,7 @@ impl Paging {
                 start,
                 reached,
                 limit: request.limit,
+                keys_left: keys_left(request, page),
                 readers: 1,
                 read_at,
             }),
@@ -146,6 +176,17 @@ impl Paging {
         let id = (request.revision, request.range_end.to_vec());
         let mut marks = readers.bookmarks.get(&id).into_iter().flatten();
         marks.any(|mark| mark.covers(request.key))
+    }
+
+    /// Returns the number of keys in the range of `request`, if it follows from an earlier page.
+    fn known_count(&self, request: &RangeRequest<'_>) -> Option<i64> {
+        if request.revision <= 0 || request.range_end.is_empty() {
+            return None;
+        }
+        let readers = self.readers.lock();
+        let id = (request.revision, request.range_end.to_vec());
+        let marks = readers.bookmarks.get(&id)?;
+        marks.iter().find_map(|mark| mark.count_from(request.key))
     }
 
     /// Keeps the revision of an incomplete reply readable despite compaction.
@@ -179,6 +220,8 @@ impl Paging {
         let mut request = *request;
         if !is_new {
             request.revision = position.revision;
+        } else if let Some(count) = self.known_count(&request) {
+            position.cursor = RangeCursor::with_count(count);
         }
         let is_compacted = (1..view.compacted()).contains(&request.revision);
         let resumed = if is_compacted && (!is_new || self.continues(&request)) {
@@ -203,7 +246,7 @@ impl Paging {
             None => self.hold(position, Instant::now()),
             Some(end) if request.revision > 0 && !request.count_only => {
                 let reached = std::mem::take(&mut position.reached);
-                self.turn(&request, reached, end.more, Instant::now());
+                self.turn(&request, reached, end, Instant::now());
                 position.read_at = None;
             }
             Some(_) => position.read_at = None,
@@ -224,7 +267,10 @@ impl Paging {
 
 #[cfg(test)]
 mod tests {
+    use varve_engine::conformance::Random;
+
     use super::*;
+    use crate::history::testing::TestStore;
 
     fn page(key: &'static [u8], revision: i64) -> RangeRequest<'static> {
         RangeRequest {
@@ -237,7 +283,76 @@ mod tests {
 
     /// Reads one page of a paginated range, which returns only its first key.
     fn read(paging: &Paging, key: &'static [u8], revision: i64, more: bool, now: Instant) {
-        paging.turn(&page(key, revision), key.to_vec(), more, now);
+        let end = RangeEnd { more, count: 0 };
+        paging.turn(&page(key, revision), key.to_vec(), end, now);
+    }
+
+    /// Returns the keys of the reply to `request`, and its end.
+    fn answer(
+        paging: &Paging,
+        view: &Arc<View>,
+        request: &RangeRequest<'_>,
+    ) -> (Vec<Vec<u8>>, RangeEnd) {
+        let mut keys = Vec::new();
+        let mut position = ReplyProgress::default();
+        loop {
+            let visit = &mut |kv: KeyValueRef<'_>| {
+                keys.push(kv.key.to_vec());
+                ControlFlow::Break(())
+            };
+            if let Some(end) = paging.step(view, request, &mut position, visit).unwrap() {
+                return (keys, end);
+            }
+        }
+    }
+
+    #[test]
+    fn a_kept_count_equals_a_new_one_across_writes_and_compactions() {
+        let mut kept = 0;
+        for seed in 0..40 {
+            let mut random = Random::new(seed);
+            let mut store = TestStore::new();
+            let write = |store: &mut TestStore, random: &mut Random| {
+                let keys = [(); 12].map(|()| format!("k{}", random.below(200)));
+                store.put_all(&keys.each_ref().map(String::as_str));
+                store.delete(&keys[0], &format!("{}5", keys[0]));
+            };
+            (0..10).for_each(|_| write(&mut store, &mut random));
+            let old = store.view();
+            let paging = Paging::default();
+            let mut key = b"k".to_vec();
+            loop {
+                write(&mut store, &mut random);
+                store.compact(old.revision() - random.below(40) as i64);
+                store.prune();
+                let order = [SortOrder::None, SortOrder::Ascend, SortOrder::Descend];
+                let request = RangeRequest {
+                    key: &key,
+                    limit: 2 + random.below(6) as i64,
+                    min_mod_revision: if random.below(8) == 0 { 60 } else { 0 },
+                    sort_order: order[random.below(21) / 10],
+                    ..page(b"", old.revision())
+                };
+                kept += usize::from(paging.known_count(&request).is_some());
+                let (keys, end) = answer(&paging, &store.view(), &request);
+                let expected = old.range(&request).unwrap();
+                assert_eq!(
+                    (end.count, end.more),
+                    (expected.count, expected.more),
+                    "seed {seed}"
+                );
+                assert!(
+                    keys.iter().eq(expected.kvs.iter().map(|kv| &kv.key)),
+                    "seed {seed}"
+                );
+                let Some(last) = keys.last().filter(|_| end.more) else {
+                    break;
+                };
+                let suffixes: [&[u8]; 4] = [b"", b"\0", b"\0", b"3"];
+                key = [last, suffixes[random.below(4)]].concat();
+            }
+        }
+        assert!(kept > 100, "{kept}");
     }
 
     #[test]
@@ -309,7 +424,7 @@ mod tests {
             limit: 9,
             ..page(b"b", 7)
         };
-        paging.turn(&passes_by, b"c".to_vec(), false, now);
+        paging.turn(&passes_by, b"c".to_vec(), RangeEnd::default(), now);
         for is_last in [false, true] {
             assert!(paging.continues(&page(b"b", 7)));
             read(&paging, b"b", 7, true, now);

@@ -16,7 +16,7 @@ use varve_types::{ApiError, EventKind, EventRef, Need};
 
 use super::dismissal::Resumption;
 use super::{Guarded, cold};
-use crate::history::watch::{EventSource, OwnedRange, Subscriber};
+use crate::history::watch::{EventSource, OwnedRange, Subscriber, Wanted};
 use crate::telemetry::metrics::add;
 
 /// A watch of a key range. Dropping the cursor cancels the watch.
@@ -171,7 +171,11 @@ impl WatchCursor {
             }
             ControlFlow::Continue(())
         };
-        let mut read = || source.read(&view, range, next, options.prev_kv, visit);
+        let wanted = Wanted {
+            range,
+            prev_kv: options.prev_kv,
+        };
+        let mut read = || source.read(&view, client.hub.index(), wanted, next, visit);
         let end = if is_stored && next.main <= view.revision() && !client.hub.is_new(next.main) {
             cold::scan(&view, read)
         } else {

@@ -17,6 +17,8 @@ pub(crate) const PAGE_LINES: usize = PAGE_BYTES / LINE_BYTES;
 /// Maximum number of cache lines of a value to prefetch. The CPU's hardware prefetcher loads the
 /// rest.
 const VALUE_LINES: usize = 8;
+/// Number of cache lines that a cell with the fields of a record usually touches.
+const CELL_LINES: usize = 2;
 
 impl StateView<'_> {
     /// Prefetches the first `lines` cache lines of a page.
@@ -45,7 +47,7 @@ impl StateView<'_> {
 pub(crate) fn prefetch_cells(page: &TreePage, slots: Range<usize>) {
     let start = std::ptr::from_ref(page).cast::<u8>();
     for index in slots {
-        prefetch(start.wrapping_add(page.cell_offset(index)), 1);
+        prefetch(start.wrapping_add(page.cell_offset(index)), CELL_LINES);
     }
 }
 

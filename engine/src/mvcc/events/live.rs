@@ -50,6 +50,7 @@ impl KeyMeta {
         }
     }
 
+    #[inline]
     fn with<'a>(&self, key: &'a [u8], value: &'a [u8]) -> KeyValueRef<'a> {
         KeyValueRef {
             key,
@@ -63,6 +64,7 @@ impl KeyMeta {
 }
 
 impl PackedEvent {
+    #[inline]
     fn revision(&self) -> Revision {
         Revision {
             main: self.metadata.modified,
@@ -74,7 +76,7 @@ impl PackedEvent {
 impl EventBatch {
     /// Returns the main revision of the first event, or 0 if there is none.
     pub fn first_revision(&self) -> i64 {
-        self.revision(0).map_or(0, |first| first.main)
+        self.events.first().map_or(0, |it| it.metadata.modified)
     }
 
     /// Returns the main revision of the last event, or 0 if there is none.
@@ -99,20 +101,12 @@ impl EventBatch {
         self.events.iter().map(|event| self.event(event))
     }
 
-    /// Returns the index of the first event at or after `revision`.
-    pub fn first_from(&self, revision: Revision) -> usize {
-        self.events
-            .partition_point(|event| event.revision() < revision)
-    }
-
-    /// Returns the revision of the event at `index`.
-    pub fn revision(&self, index: usize) -> Option<Revision> {
-        self.events.get(index).map(PackedEvent::revision)
-    }
-
-    /// Returns the event at `index`.
-    pub fn get(&self, index: usize) -> Option<EventRef<'_>> {
-        self.events.get(index).map(|event| self.event(event))
+    /// Returns the events from `revision` on, in order and with their revisions.
+    #[inline]
+    pub fn since(&self, revision: Revision) -> impl Iterator<Item = (Revision, EventRef<'_>)> {
+        let passed = self.events.partition_point(|it| it.revision() < revision);
+        let events = self.events[passed..].iter();
+        events.map(|event| (event.revision(), self.event(event)))
     }
 
     /// Returns the memory that the events take, in bytes.
@@ -120,6 +114,7 @@ impl EventBatch {
         self.bytes.capacity() + self.events.capacity() * size_of::<PackedEvent>()
     }
 
+    #[inline]
     fn event(&self, event: &PackedEvent) -> EventRef<'_> {
         let key = &self.bytes[event.start..event.key_end];
         let value = &self.bytes[event.key_end..event.value_end];
@@ -231,8 +226,8 @@ impl EventCollector {
     pub(in crate::mvcc) fn skip(&mut self, revision: i64) {
         let (_, last) = self.over.get_or_insert_with(|| {
             let dropped = std::mem::take(&mut self.batch);
-            let first = dropped.revision(0).map_or(revision, |first| first.main);
-            (first, revision)
+            let first = dropped.events.first();
+            (first.map_or(revision, |it| it.metadata.modified), revision)
         });
         *last = revision;
     }

@@ -16,7 +16,7 @@ use crate::backend::{Direction, Read, first_key};
 use crate::mvcc::budget::StepBudget;
 use crate::mvcc::entries::{has_all_metadata, peek_scan, range_sums, whole_unless};
 use crate::mvcc::error::{MvccError, Result};
-use crate::mvcc::history::{Walk, walk_at};
+use crate::mvcc::history::{Detail, Walk, walk_at};
 use crate::mvcc::keys::Revision;
 use crate::mvcc::record::{ChangeKind, LogEntry, VersionRecord};
 use crate::mvcc::{DEAD, LATEST, UNDO_LOG};
@@ -59,9 +59,15 @@ impl Count {
             Self::Start => Ok(Some(0)),
             Self::Keys { count, after } => {
                 let from = after.as_deref();
+                // A transaction's budget counts the bytes of the old versions.
+                let detail = if budget.is_of_txn() {
+                    Detail::Fields
+                } else {
+                    Detail::Key
+                };
                 let forward = Walk {
                     direction: Direction::Forward,
-                    needs_values: false,
+                    detail,
                     filter: super::Filter::NONE,
                 };
                 let visit = &mut |_: &[u8], _: &VersionRecord<'_>| {

@@ -28,6 +28,12 @@ impl Filter {
         }
     }
 
+    /// Returns this filter without the versions that were written after `revision`.
+    pub(in crate::mvcc) fn up_to(mut self, revision: i64) -> Self {
+        self.modified.1 = self.modified.1.min(revision);
+        self
+    }
+
     #[inline]
     pub(in crate::mvcc) fn passes(&self, record: &VersionRecord<'_>) -> bool {
         let within = |revision, (least, most)| least <= revision && revision <= most;

@@ -19,7 +19,7 @@ use super::LATEST;
 use super::budget::StepBudget;
 use super::entries::{key_value, range_sums};
 use super::error::Result;
-use super::history::{VersionVisitor, Walk, walk_at, walk_latest_from};
+use super::history::{Detail, VersionVisitor, Walk, walk_at, walk_latest_from};
 use super::options::RangeEnd;
 use super::record::VersionRecord;
 use super::state::MvccState;
@@ -102,7 +102,11 @@ pub(super) fn walk(
 fn walk_for(request: &RangeRequest<'_>, direction: Direction) -> Walk {
     Walk {
         direction,
-        needs_values: holds_values(request),
+        detail: if holds_values(request) {
+            Detail::Value
+        } else {
+            Detail::Fields
+        },
         filter: Filter::of(request),
     }
 }
@@ -127,7 +131,7 @@ fn is_filtered_out(read: &dyn Read, at: ReadAt, request: &RangeRequest<'_>) -> R
     };
     let way = Walk {
         direction: Direction::Forward,
-        needs_values: false,
+        detail: Detail::Fields,
         filter,
     };
     let budget = &mut StepBudget::unbounded();
@@ -182,6 +186,14 @@ pub(super) enum OnBreak {
 pub(super) type KeyVisitor<'v> = dyn FnMut(KeyValueRef<'_>) -> ControlFlow<()> + 'v;
 
 impl RangeCursor {
+    /// Returns a cursor that need not count the keys of its range, because the caller knows their `count`.
+    pub fn with_count(count: i64) -> Self {
+        Self {
+            count: Some(count),
+            ..Self::default()
+        }
+    }
+
     /// Returns the memory of the keys that are collected to be sorted.
     pub fn held_bytes(&self) -> usize {
         match &self.phase {

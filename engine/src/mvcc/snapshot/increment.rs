@@ -91,6 +91,7 @@ impl Increment {
             events: usize::MAX,
             bytes: max_bytes,
             scanned: usize::MAX,
+            gap: usize::MAX,
         };
         let mut at = self.next;
         let mut change = Vec::new();

@@ -4,11 +4,12 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::sync::Arc;
 
-use varve_types::{KeyRange, RangeRequest};
+use varve_types::{KeyRange, RangeRequest, SortOrder};
 
 use super::super::UNDO_LOG;
-use super::super::history::version_at;
+use super::super::history::{Trails, version_at};
 use super::super::keys::Revision;
+use super::super::range::{self, ReadAt};
 use super::{ALL, Bench, all, put, show};
 use crate::backend::{Bounds, Direction, Read, Result, Snapshot, TreeId, Visitor};
 
@@ -55,7 +56,7 @@ fn reading_an_old_revision_of_a_key_with_5000_versions_takes_at_most_40_lookups(
     let mut total = 0;
     for revision in 2..=5000 {
         counting.reads.set(0);
-        let version = version_at(&counting, b"k", Revision::last_of(revision)).unwrap();
+        let version = version_at(&counting, b"k", Revision::last_of(revision), true).unwrap();
         let version = version.unwrap();
         assert_eq!(
             version.record().unwrap().value,
@@ -68,6 +69,70 @@ fn reading_an_old_revision_of_a_key_with_5000_versions_takes_at_most_40_lookups(
     // 5,000 is below 8^5: at most 8 steps for each of 5 levels.
     assert!(most <= 40, "{most}");
     assert!(total / 5000 <= 20, "{}", total / 5000);
+
+    counting.reads.set(0);
+    let mut trails = Trails::default();
+    for revision in 2..=5000 {
+        let version = trails.version_at(&counting, b"k", Revision::first_of(revision));
+        let version = version.unwrap().unwrap();
+        assert_eq!(version.record().unwrap().modified.main, revision);
+    }
+    let total = counting.reads.get();
+    assert!(total < 3 * 5000, "a replay takes {total} steps");
+}
+
+#[test]
+fn a_count_at_an_old_revision_looks_up_only_the_keys_that_were_deleted_since() {
+    let mut bench = Bench::new();
+    let put_all = |bench: &mut Bench, keys: std::ops::Range<u32>| {
+        for key in keys {
+            bench.put(&format!("k{key}"), "v");
+        }
+    };
+    put_all(&mut bench, 0..50);
+    let old = bench.revision();
+    bench.delete("k7");
+    put_all(&mut bench, 0..80);
+    put_all(&mut bench, 0..80);
+    let counting = Counting {
+        snapshot: bench.store.backend().snapshot().unwrap(),
+        reads: Cell::new(0),
+    };
+    assert_eq!(
+        range::count(&counting, ReadAt::Revision(old), ALL).unwrap(),
+        50
+    );
+    assert_eq!(counting.reads.get(), 3, "the three later changes of k7");
+}
+
+#[test]
+fn a_list_at_an_old_revision_is_right_after_it_stops_reading_newer_values() {
+    let mut bench = Bench::new();
+    let value = |key: usize, round: usize| format!("{key} {round} ").repeat(400);
+    for key in 0..60 {
+        bench.put(&format!("k{key:02}"), &value(key, 0));
+    }
+    let old = bench.revision();
+    let expected = bench.range(&all()).unwrap().kvs;
+    for key in 0..70 {
+        match key % 7 {
+            0 => {}
+            1 => _ = bench.delete(&format!("k{key:02}")),
+            _ => _ = bench.put(&format!("k{key:02}"), &value(key, 1)),
+        }
+    }
+    for sort_order in [SortOrder::Ascend, SortOrder::Descend] {
+        let request = RangeRequest {
+            revision: old,
+            sort_order,
+            ..all()
+        };
+        let mut kvs = bench.range(&request).unwrap().kvs;
+        if sort_order == SortOrder::Descend {
+            kvs.reverse();
+        }
+        assert_eq!(kvs, expected);
+    }
 }
 
 #[test]

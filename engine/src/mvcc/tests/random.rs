@@ -145,6 +145,7 @@ fn verify(bench: &Bench, model: &Model, hashes: &[u128], queries: &[RangeRequest
         events: 2,
         bytes: 400,
         scanned: 5,
+        gap: 2,
     };
     for from in model.compacted.max(0)..=model.revision() + 1 {
         for (prev_kv, limits) in [(true, EventLimits::default()), (false, tight)] {

@@ -225,9 +225,9 @@ fn a_batch_returns_its_watch_events_if_requested() {
         (6, 9, 5)
     );
     let second_deletion = Revision { main: 9, sub: 1 };
-    assert_eq!(batch.first_from(second_deletion), 4);
-    assert_eq!(batch.revision(4), Some(second_deletion));
-    assert_eq!(batch.first_from(Revision::first_of(10)), 5);
+    let since = |from| Vec::from_iter(batch.since(from).map(|(revision, _)| revision));
+    assert_eq!(since(second_deletion), [second_deletion]);
+    assert_eq!(since(Revision::first_of(10)), []);
     let collected: Vec<_> = batch.iter().map(|event| event.to_owned()).collect();
     assert_eq!(collected, bench.events_from(6, true).unwrap());
 }

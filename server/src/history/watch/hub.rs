@@ -18,7 +18,7 @@
 
 use std::cell::LazyCell;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
@@ -29,15 +29,17 @@ use varve_protocol::{ErrorCode, WireError};
 
 use super::Subscriber;
 use super::interest::{Interest, KeyChange, OwnedRange};
+use super::key_index::KeyIndex;
 use super::ring::Ring;
-use super::source::EventSource;
+use super::source::{EventSource, RECENT_GAP};
 use crate::runtime::wakes;
 use crate::tuning::HISTORY_READER_TIMEOUT;
 
 /// Maximum bytes of events that are queued to be matched against the open watches.
 const MAX_INCOMING_BYTES: usize = 32 << 20;
 /// Maximum number of event batches that a watch takes from the in-memory buffer of recent events per read.
-const BATCHES_AT_ONCE: usize = 64;
+/// They have enough events to show a gap, which the watch then skips.
+const BATCHES_AT_ONCE: usize = RECENT_GAP + 1;
 
 /// A batch of events, with the bytes that it takes.
 type SizedBatch = (Arc<EventBatch>, usize);
@@ -101,6 +103,9 @@ pub struct Hub {
     queue: Mutex<Queue>,
     wake: Arc<Notify>,
     table: Mutex<WatchTable>,
+    /// The revision up to which the subscribers of all events have been woken.
+    announced: AtomicI64,
+    index: KeyIndex,
     count: AtomicUsize,
     max_watches: usize,
 }
@@ -112,6 +117,8 @@ impl Hub {
             queue: Mutex::default(),
             wake: Arc::default(),
             table: Mutex::default(),
+            announced: AtomicI64::new(0),
+            index: KeyIndex::default(),
             count: AtomicUsize::new(0),
             max_watches: max_watches as usize,
         })
@@ -136,6 +143,16 @@ impl Hub {
     /// Returns the number of watchers.
     pub(crate) fn watchers(&self) -> usize {
         self.count.load(Ordering::Relaxed)
+    }
+
+    /// Returns the revision up to which the subscribers of all events have been woken.
+    pub(crate) fn announced(&self) -> i64 {
+        self.announced.load(Ordering::Acquire)
+    }
+
+    /// Returns the index of the history, unless there is only one watcher to use it.
+    pub(crate) fn index(&self) -> Option<&KeyIndex> {
+        (self.watchers() > 1).then_some(&self.index)
     }
 
     /// Returns the number of watchers that may have unsent events.
@@ -314,7 +331,7 @@ impl Hub {
 
     fn process(&self) {
         let mut woken = Woken::default();
-        {
+        let position = {
             // The queue is emptied under the lock of the table, so that `oldest_unread` sees each
             // event either in the queue or in the table.
             let mut table = self.table();
@@ -339,8 +356,10 @@ impl Hub {
             for run in batches.chunk_by(follows) {
                 table.take_batches(run, &mut woken);
             }
-        }
+            table.position
+        };
         woken.wake();
+        self.announced.store(position - 1, Ordering::Release);
     }
 }
 
@@ -451,8 +470,8 @@ impl Queue {
 mod tests {
     use futures_util::FutureExt;
 
-    use super::super::testing::TestStore;
     use super::*;
+    use crate::history::testing::TestStore;
 
     #[derive(Default)]
     struct Woken(Mutex<Vec<u64>>);

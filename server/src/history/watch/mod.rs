@@ -4,17 +4,16 @@
 mod feed;
 mod hub;
 mod interest;
+mod key_index;
 mod quiet;
 mod ring;
 mod source;
-#[cfg(test)]
-mod testing;
 
 pub(crate) use feed::Feed;
 pub(crate) use hub::Hub;
 pub(crate) use interest::OwnedRange;
 pub(crate) use quiet::QuietReport;
-pub(crate) use source::EventSource;
+pub(crate) use source::{EventSource, Wanted};
 
 /// An owner of watches, such as a connection, that the hub wakes when they have events.
 pub(crate) trait Subscriber: Send + Sync {
