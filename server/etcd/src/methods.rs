@@ -16,7 +16,7 @@ use varve_etcd_api::{Body, HealthRequest, HealthResponse, RangeRequest, RangeStr
 
 use crate::context::CallContext;
 use crate::replies::{PREFIX_BYTES, append_fields, framed};
-use crate::requests::CallReceiver;
+use crate::requests::{CallReceiver, QUEUED_REQUESTS};
 
 /// The value of [`HealthResponse::status`] for a service that works.
 const SERVING: u32 = 1;
@@ -180,9 +180,12 @@ impl<'c> UnreadCall<'c> {
         method: impl StreamMethod<Requests<Q>, M>,
     ) -> Answering<'c> {
         // Queue many keep-alives, because they are tiny and the queued ones share a round trip.
-        // Other streams queue one request.
         let is_keep_alive = self.call.map(Call::method) == Some(Method::LeaseKeepAlive);
-        let capacity = if is_keep_alive { api::MAX_RENEWED } else { 1 };
+        let capacity = if is_keep_alive {
+            api::MAX_RENEWED
+        } else {
+            QUEUED_REQUESTS
+        };
         let (sender, requests) = mpsc::channel(capacity);
         let (out, reply) = self.open_replies();
         let Self {

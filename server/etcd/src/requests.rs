@@ -29,6 +29,10 @@ use crate::tuning::{MESSAGE_STALL_TIMEOUT, UPLOAD_SILENCE};
 const SLACK_BYTES: usize = 512 << 10;
 /// Estimated memory in bytes of a call, without its request.
 pub(crate) const CALL_BYTES: usize = 8 << 10;
+/// Maximum number of requests of a stream that wait for their method. Their replies share a write to the socket.
+pub(crate) const QUEUED_REQUESTS: usize = 32;
+/// After a request that is longer than this, a stream queues only one. So [`CALL_BYTES`] covers the queue.
+const QUEUED_REQUEST_BYTES: usize = CALL_BYTES / QUEUED_REQUESTS;
 /// The factor by which the length of a gRPC call's longest request is multiplied to estimate the call's
 /// memory use. A write's copy in the Raft proposal is not included.
 const COPIES: usize = 2;
@@ -122,12 +126,18 @@ impl CallReceiver {
 
     /// Forwards the call's request messages to the channel `to`, until either side closes.
     pub(crate) async fn forward<M: Body>(&mut self, to: mpsc::Sender<M>) -> Result<(), Failure> {
-        while let Ok(place) = to.reserve().await
-            && let Some(message) = self.next().await?
-        {
+        loop {
+            let is_short = self.longest <= QUEUED_REQUEST_BYTES;
+            let places = if is_short { 1 } else { to.max_capacity() };
+            let reserved = to.reserve_many(places).await;
+            let Some(place) = reserved.ok().and_then(|mut places| places.next()) else {
+                return Ok(());
+            };
+            let Some(message) = self.next().await? else {
+                return Ok(());
+            };
             place.send(message);
         }
-        Ok(())
     }
 
     async fn next<M: Body>(&mut self) -> Result<Option<M>, Failure> {

@@ -1,6 +1,7 @@
 //! The request and reply streams of streaming methods.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -12,9 +13,11 @@ use super::{Failure, code};
 use crate::memory::{Account, Charge};
 use crate::service::Service;
 
-/// Maximum number of encoded chunks of a streamed reply that are queued for the client. The sending method
-/// waits while the queue is full.
-const WAITING_PIECES: usize = 2;
+/// Maximum number of encoded messages of a streamed reply that are queued for the client. The sending method
+/// waits while the queue is full. Messages that are queued together share a write to the socket.
+const WAITING_PIECES: usize = 128;
+/// Bytes of messages after which the sending method waits until at most one of them is queued.
+const WAITING_BYTES: usize = 32 << 10;
 /// Size in bytes up to which a streamed reply message waits indefinitely for room in the memory budget. For a
 /// larger one, the wait times out.
 const SHORT_BYTES: usize = 1 << 10;
@@ -31,6 +34,21 @@ pub struct Out<M> {
     encode: fn(&M) -> Vec<u8>,
     append: Option<Append>,
     pieces: mpsc::Sender<Result<Bytes, Failure>>,
+    /// The bytes that were sent since the queue last had at most one message.
+    sent_bytes: AtomicUsize,
+}
+
+/// The place of one message in the queue of a stream.
+pub(super) struct Turn<'t> {
+    place: mpsc::Permit<'t, Result<Bytes, Failure>>,
+    sent_bytes: &'t AtomicUsize,
+}
+
+impl Turn<'_> {
+    fn send(self, piece: Bytes) {
+        self.sent_bytes.fetch_add(piece.len(), Ordering::Relaxed);
+        self.place.send(Ok(piece));
+    }
 }
 
 /// Reports a panic to the client, which would otherwise consider the stream complete.
@@ -68,6 +86,7 @@ impl<M> Out<M> {
             encode,
             append: None,
             pieces,
+            sent_bytes: AtomicUsize::new(0),
         };
         (out, receiver)
     }
@@ -87,21 +106,30 @@ impl<M> Out<M> {
             ..=SHORT_BYTES => self.account.wait(bytes.len()).await.hold(bytes),
             _ => self.account.keep_soon(bytes).await?,
         };
-        self.turn().await.send(Ok(piece));
+        self.turn().await.send(piece);
         Ok(())
     }
 
     /// Sends a message whose memory is already reserved.
     pub(super) async fn send_within(&self, charge: Charge, message: M) {
-        (self.turn().await).send(Ok(charge.hold((self.encode)(&message))));
+        (self.turn().await).send(charge.hold((self.encode)(&message)));
     }
 
     /// Waits until the client has read enough for another message.
-    pub(super) async fn turn(&self) -> mpsc::Permit<'_, Result<Bytes, Failure>> {
-        match self.pieces.reserve().await {
-            Ok(permit) => permit,
+    pub(super) async fn turn(&self) -> Turn<'_> {
+        let is_full = self.sent_bytes.load(Ordering::Relaxed) >= WAITING_BYTES;
+        let places = if is_full { WAITING_PIECES - 1 } else { 1 };
+        let reserved = self.pieces.reserve_many(places).await;
+        let Some(place) = reserved.ok().and_then(|mut places| places.next()) else {
             // The client has disconnected, so this future is about to be dropped.
-            Err(_) => std::future::pending().await,
+            return std::future::pending().await;
+        };
+        if is_full {
+            self.sent_bytes.store(0, Ordering::Relaxed);
+        }
+        Turn {
+            place,
+            sent_bytes: &self.sent_bytes,
         }
     }
 
@@ -136,7 +164,27 @@ impl Out<WatchResponse> {
             message.events = watch_events(events.into()).map_err(WireError::internal)?;
             (self.encode)(&message)
         };
-        turn.send(Ok(charge.hold(bytes)));
+        turn.send(charge.hold(bytes));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::memory::ClientMemory;
+
+    #[tokio::test]
+    async fn a_stream_queues_many_short_messages_but_only_two_long_ones() {
+        for (bytes, expected) in [(10, WAITING_PIECES), (WAITING_BYTES / 4, 4), (1 << 20, 2)] {
+            let account = Account::new(&ClientMemory::new(64 << 20), &Arc::default());
+            let (out, mut pieces) = Out::charging(account, |bytes| vec![0; *bytes]);
+            let send = || tokio::task::unconstrained(out.send(bytes)).now_or_never();
+            assert_eq!(std::iter::from_fn(send).count(), expected, "{bytes}");
+            while pieces.try_recv().is_ok() {}
+            assert!(send().is_some());
+        }
     }
 }
