@@ -62,6 +62,8 @@ pub(crate) enum TurnInput {
     },
     /// The store has no space for the next entry.
     StoreFull,
+    /// A vacuum has begun, and a caller waits for it.
+    VacuumAwaited,
     /// This member's answer to the leader's state comparison.
     Compared {
         to: u64,

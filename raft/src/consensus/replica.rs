@@ -194,6 +194,7 @@ impl Replica {
                 self.applied(index, membership, &changes);
             }
             TurnInput::StoreFull => self.health.store_is_full(),
+            TurnInput::VacuumAwaited => {}
             TurnInput::Compared { to, mark, differs } => {
                 self.comparison.differs = differs;
                 self.raft.outbox.push((to, mark.answer()));

@@ -346,6 +346,7 @@ impl Machine for AppliedMember {
             self.state_machine.start_vacuum();
             self.vacuum_since = Some(now);
             self.shared.is_vacuum_awaited.store(true, Ordering::Relaxed);
+            self.shared.input(TurnInput::VacuumAwaited);
             return Ok(true);
         }
         if self.vacuum.is_empty() {

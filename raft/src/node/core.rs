@@ -172,6 +172,7 @@ impl Core {
                 return Ok(());
             }
             TurnInput::StoreFull => self.borrow_room(),
+            TurnInput::VacuumAwaited => self.wake_maintenance(),
             TurnInput::Checkpointed(index) => return self.checkpointed(*index),
             _ => {}
         }
@@ -293,9 +294,13 @@ impl Core {
         }
         let needed_room = std::mem::replace(&mut self.needs_log_room, self.shared.needs_log_room());
         if self.needs_log_room && !needed_room {
-            // If the maintenance thread has exited, the node stops too.
-            let _ = self.outlets.maintenance.send(MaintenanceJob::MakeRoom);
+            self.wake_maintenance();
         }
+    }
+
+    fn wake_maintenance(&self) {
+        // If the maintenance thread has exited, the node stops too.
+        let _ = self.outlets.maintenance.send(MaintenanceJob::RunNow);
     }
 
     /// Asks the store whether its last checkpoint has the entries up to `index`. Logs an error if not.

@@ -29,9 +29,9 @@ pub(crate) enum MaintenanceJob {
     Release(Arc<Offer>),
     /// Write the summary of the log up to the last checkpoint.
     Summarize(Box<LogSummary>),
-    /// Runs maintenance at once, because the disk has become full. Deletions can fill the last log
-    /// segment before the next regular run.
-    MakeRoom,
+    /// Runs maintenance at once, because a caller waits for a vacuum, or the disk has become full.
+    /// Deletions can fill the last log segment before the next regular run.
+    RunNow,
 }
 
 pub(crate) struct NodeOwner {
@@ -126,7 +126,7 @@ impl StoreOwner for NodeOwner {
                 }
                 MaintenanceJob::Release(offer) => drop(offer),
                 MaintenanceJob::Summarize(summary) => write_summary(shared, &summary),
-                MaintenanceJob::MakeRoom => {}
+                MaintenanceJob::RunNow => {}
             }
         }
         if let Some(durable) = self.durable_on_full_disk() {
