@@ -10,9 +10,11 @@ use std::cell::Cell;
 use std::fmt::Display;
 use std::io::Write;
 use std::marker::PhantomData;
+use std::sync::LazyLock;
 
 use base64::Engine;
-use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
+use base64::engine::Simd;
+use base64::engine::general_purpose::PAD;
 use serde::de::{
     Deserialize, DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Unexpected, Visitor,
 };
@@ -163,15 +165,14 @@ impl Formatter for GoFormatter {
     }
 }
 
+static BASE64: LazyLock<Simd> =
+    LazyLock::new(|| Simd::standard(PAD.with_decode_allow_trailing_bits(true)));
+
 /// Decodes base64 as Go does, which ignores line breaks and the unused bits of the last character.
 pub fn from_base64(text: &str) -> Option<Vec<u8>> {
-    const LENIENT: GeneralPurpose = GeneralPurpose::new(
-        &base64::alphabet::STANDARD,
-        PAD.with_decode_allow_trailing_bits(true),
-    );
-    LENIENT.decode(text).ok().or_else(|| {
+    BASE64.decode(text).ok().or_else(|| {
         let joined = text.replace(['\r', '\n'], "");
-        (joined.len() < text.len()).then(|| LENIENT.decode(joined).ok())?
+        (joined.len() < text.len()).then(|| BASE64.decode(joined).ok())?
     })
 }
 
@@ -187,7 +188,7 @@ pub fn base64(bytes: &[u8], out: &mut Vec<u8>) {
     }
     out.resize(start + length, 0);
     // Encoding cannot fail, because the buffer has exactly the required length.
-    let _ = STANDARD.encode_slice(bytes, &mut out[start..]);
+    let _ = BASE64.encode_slice(bytes, &mut out[start..]);
     out.push(b'"');
 }
 

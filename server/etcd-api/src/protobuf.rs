@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+use prost::encoding::{WireType, encoded_len_varint};
 use varve_types::{EventRef, KeyValueRef};
 
 use crate::json::MAX_ELEMENTS;
@@ -91,7 +91,9 @@ fn append_key(tag: u32, kv: KeyValueRef<'_>, length: usize, out: &mut Vec<u8>) {
         delimit(tag, bytes.len(), out);
         out.extend_from_slice(bytes);
     }
-    numbers(kv).for_each(|(tag, number)| number.encode_field(tag, out));
+    for (tag, number) in numbers(kv) {
+        append_number(tag, WireType::Varint, number.cast_unsigned(), out);
+    }
 }
 
 /// Returns the size of a field with `length` bytes and a tag below 16.
@@ -101,6 +103,16 @@ fn delimited_len(length: usize) -> usize {
 
 /// Appends the tag and the length of a field whose bytes follow.
 fn delimit(tag: u32, length: usize, out: &mut Vec<u8>) {
-    encode_key(tag, WireType::LengthDelimited, out);
-    encode_varint(length as u64, out);
+    append_number(tag, WireType::LengthDelimited, length as u64, out);
+}
+
+/// Appends a tag below 16 and a varint. `prost` takes several times as long, because it copies each byte as a slice.
+#[inline]
+fn append_number(tag: u32, kind: WireType, mut number: u64, out: &mut Vec<u8>) {
+    out.push((tag << 3) as u8 | kind as u8);
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
 }

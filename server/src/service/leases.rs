@@ -18,6 +18,9 @@ use varve_types::{ApiError, LeaseGrantRequest, Need};
 use super::{Answer, Guarded, Service, ask, random_id};
 use crate::tuning::{REVOCATION_POLL_INTERVAL, REVOCATION_STALL_TIMEOUT};
 
+/// Maximum memory of a lease's keys that a socket thread lists without handing its other tasks to another thread.
+const SHORT_LEASE_BYTES: usize = 16 << 10;
+
 /// Returns an id for a new lease. A member's ids rise, as in etcd, so that leases with the same deadline are
 /// listed in the order of their grants. Random steps keep them hard to guess.
 fn next_lease_id() -> i64 {
@@ -116,10 +119,18 @@ impl Guarded {
         let id = request.id;
         let needed = Request::LeaseTimeToLive(request);
         let read_keys = |view: &View| Ok(lease_keys(view, id, self.memory.reply_bytes)?);
-        let (header, keys) = if request.keys {
-            self.read_long(&needed, false, read_keys).await?
-        } else {
-            self.read_short(&needed, |_| Ok(Vec::new())).await?
+        let read_few = |view: &View| {
+            if !request.keys {
+                return Ok(Some(Vec::new()));
+            }
+            let is_cached = !view.may_wait(None);
+            let few = is_cached.then(|| lease_keys(view, id, SHORT_LEASE_BYTES));
+            Ok(few.and_then(Result::ok))
+        };
+        let (header, keys) = match self.read_short(&needed, read_few).await? {
+            (header, Some(keys)) => (header, keys),
+            // The first read has waited for the acknowledged writes.
+            (_, None) => self.read_long(&needed, true, read_keys).await?,
         };
         let time = self
             .patiently(|| self.lease_times(vec![id]))

@@ -6,6 +6,17 @@
 /// A line of JSON keeps its meaning, because JSON's own escapes cover all characters below a space.
 pub fn printable(bytes: impl AsRef<[u8]>) -> String {
     let bytes = bytes.as_ref();
+    let is_plain = |block: &[u8]| {
+        block
+            .iter()
+            .fold(true, |all, byte| all & matches!(byte, b' '..=b'~'))
+    };
+    // Whole blocks are checked with vector instructions.
+    if bytes.chunks(256).all(is_plain)
+        && let Ok(text) = str::from_utf8(bytes)
+    {
+        return text.to_owned();
+    }
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {

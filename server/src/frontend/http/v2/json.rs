@@ -1,5 +1,6 @@
 //! Encodes v2 keys, directories and events as JSON, with etcd's order of fields.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::time::SystemTime;
@@ -127,8 +128,10 @@ fn put_end(out: &mut String, node: &TreeNode) {
 
 /// Writes a field with bytes as its text. Invalid UTF-8 becomes U+FFFD.
 fn put_string(out: &mut String, name: &str, bytes: &[u8]) {
-    let text = String::from_utf8_lossy(bytes);
-    let _ = write!(out, "\"{name}\":{},", serde_json::Value::from(text));
+    // The check of valid text is much faster than the search for invalid bytes.
+    let text = str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::from);
+    let quoted = serde_json::to_string(&text).unwrap_or_default();
+    out.extend(["\"", name, "\":", &quoted, ","]);
 }
 
 #[cfg(test)]
