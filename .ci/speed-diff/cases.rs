@@ -19,6 +19,8 @@ pub(crate) struct Case {
 enum Load {
     /// A command of `varve-bench`, whose second word is the node, and the fields of its runs.
     Nodes(&'static str, &'static [Field]),
+    /// The loads of [`history`](crate::history).
+    History,
     /// The program `varve-phases`.
     Embedded,
 }
@@ -62,6 +64,17 @@ pub(crate) const CASES: &[Case] = &[
         ),
     },
     Case {
+        name: "large-values",
+        load: Load::Nodes(
+            "compare varve-etcd --op put,get --values 1000000 --keys 100 --clients 4 --conns 4 --duration 3s",
+            &[RATE, CPU_TIME],
+        ),
+    },
+    Case {
+        name: "history",
+        load: Load::History,
+    },
+    Case {
         name: "lists",
         load: Load::Nodes(
             "compare varve-etcd --op list --values objects --keys 10000 --clients 4 --conns 4 --duration 10s",
@@ -98,6 +111,7 @@ impl Case {
     pub(crate) fn measure(&self, bench: &Path, build: &Path) -> Result<Vec<Figure>> {
         match self.load {
             Load::Nodes(line, fields) => load_nodes(bench, build, line, fields),
+            Load::History => crate::history::measure(build),
             Load::Embedded => run_phases(build),
         }
     }

@@ -1,6 +1,7 @@
 //! Benchmarks two builds, which `.ci/speed` makes, and fails if the new one has lost.
 
 mod cases;
+mod history;
 mod verdict;
 
 use std::path::Path;
