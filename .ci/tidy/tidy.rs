@@ -315,7 +315,7 @@ fn node_modules_import_only_from_lower_layers() {
     assert_one_way("/server/src/", NODE_LAYERS);
     for (folder, layers) in [
         ("frontend", "mod client_port binary http"),
-        ("history", "mod watch paging"),
+        ("history", "mod watch paging testing"),
         ("net", "mod tls admission socket"),
         (
             "telemetry",
