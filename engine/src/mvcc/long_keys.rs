@@ -21,6 +21,7 @@
 //! damaged, reads of long keys fail. So do scans, unless the store knows that the trie is *vacant*.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::ops::{ControlFlow, Deref, RangeBounds};
 
@@ -28,10 +29,10 @@ use varve_types::MAX_STORED_KEY_BYTES;
 
 use super::{DEAD, LATEST, LEASED};
 use crate::backend::{
-    BackendError, Bounds, Direction, Entry, MAX_TREES, Peek, PeekVisitor, Read, Result, Sums,
-    TreeId, Visitor, break_if, first_key, is_empty,
+    BackendError, Bounds, Direction, Entry, KeySpan, Listed, MAX_TREES, Peek, PeekVisitor, Read,
+    Result, Sums, TreeId, Visitor, break_if, first_key, is_empty,
 };
-use crate::layered::{LayeredBatch, Put};
+use crate::layered::{LayeredBatch, LayeredStore, Put};
 
 const TRIE: TreeId = TreeId(7);
 /// The prefix byte of the entries of a trie that stores keys too long for the storage engine. The prefixes 0,
@@ -57,16 +58,44 @@ pub(super) fn is_damaged(read: &dyn Read) -> Result<bool> {
     Ok(LongKeys::new(read)?.last_node == Some(UNKNOWN_NODE))
 }
 
-/// Appends the long keys of `tree` to `keys`, up to the first that cannot be read.
-pub(super) fn list(read: &dyn Read, tree: TreeId, keys: &mut Vec<Vec<u8>>) -> Result<()> {
-    let trie = LongKeys::new(read)?;
-    let all = (Unbounded, Unbounded);
-    let mut last = None;
-    while let Some(key) = trie.next_key(tree, all, Direction::Forward, last.as_deref())? {
-        keys.push(key.clone());
-        last = Some(key);
+/// Appends the long keys of `tree` whose names can be read to `keys`. Returns false if damage may hide others.
+pub(super) fn list(store: &LayeredStore, tree: TreeId, keys: &mut Vec<Vec<u8>>) -> Result<bool> {
+    let mut entries = Vec::new();
+    let mut lost = Vec::new();
+    store.list_keys(TRIE, &mut |listed| {
+        match listed {
+            Listed::Key(entry @ [TAG, ..]) => entries.push(entry.to_vec()),
+            Listed::Key(_) => {}
+            Listed::Lost(span) => lost.push(span.clone()),
+        }
+        ControlFlow::Continue(())
+    })?;
+    let stored = store.snapshot()?;
+    let mut is_complete = true;
+    // The beginning of the keys below each node. The link to a node comes before the node's entries.
+    let mut beginnings = BTreeMap::from([(tree.index()? as u64, Vec::new())]);
+    for entry in entries {
+        let node = node_of(entry.get(1..NODE_BYTES), 0)?;
+        let Some(beginning) = beginnings.get(&node) else {
+            continue;
+        };
+        let rest = &entry[NODE_BYTES..];
+        let key = [beginning, &rest[..rest.len().min(CHUNK_BYTES)]].concat();
+        if rest.len() <= CHUNK_BYTES {
+            keys.push(key);
+            continue;
+        }
+        match stored.get(TRIE, &entry) {
+            Err(error) if error.is_damage() => is_complete = false,
+            link => drop(beginnings.insert(node_of(link?.as_deref(), node + 1)?, key)),
+        }
     }
-    Ok(())
+    let hides = |span: &KeySpan, node: u64| {
+        let ends_later = |end: &Vec<u8>| *end > entry_of(node, &[]);
+        span.start < entry_of(node + 1, &[]) && span.end.as_ref().is_none_or(ends_later)
+    };
+    let hides_any = |span| beginnings.keys().any(|node| hides(span, *node));
+    Ok(is_complete && !lost.iter().any(hides_any))
 }
 
 /// Returns whether `read` has any long key.
@@ -97,7 +126,7 @@ pub(super) fn charge(
     Ok(flow.is_continue())
 }
 
-fn is_long(key: &[u8]) -> bool {
+pub(super) fn is_long(key: &[u8]) -> bool {
     key.len() > MAX_STORED_KEY_BYTES
 }
 
@@ -162,12 +191,10 @@ impl<S: Deref<Target: Read>> LongKeys<S> {
         self.last_node.is_some()
     }
 
-    /// Returns whether a scan of `tree` must look into the trie.
+    /// Returns whether a scan of `tree` must look into the trie. Only users' keys can be long.
     fn scans_trie(&self, tree: TreeId) -> bool {
-        match self.last_node {
-            Some(UNKNOWN_NODE) => !self.is_vacant && matches!(tree, LATEST | DEAD | LEASED),
-            last_node => last_node.is_some(),
-        }
+        let may_have_keys = |last| last != UNKNOWN_NODE || !self.is_vacant;
+        self.last_node.is_some_and(may_have_keys) && matches!(tree, LATEST | DEAD | LEASED)
     }
 
     /// Returns the trie node below `node` for `rest`, which is longer than a chunk.
@@ -422,6 +449,10 @@ impl LongKeys<LayeredBatch<'_>> {
     }
 
     fn put_long(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
+        debug_assert!(
+            matches!(tree, LATEST | DEAD | LEASED),
+            "scans would miss it"
+        );
         let (mut node, mut rest) = self.descend(tree, key)?;
         while rest.len() > CHUNK_BYTES {
             let child = self.last_node.map_or(Some(0), |last| last.checked_add(1));
@@ -464,9 +495,7 @@ impl LongKeys<LayeredBatch<'_>> {
 
 #[cfg(test)]
 mod tests {
-    use crate::layered::LayeredStore;
     use crate::mvcc::layers::{StoredBatch, StoredSnapshot};
-    use std::collections::BTreeMap;
     use std::path::Path;
     use std::sync::Arc;
 
@@ -505,7 +534,7 @@ mod tests {
             let at = random.below(2);
             let key = key(random);
             let value = step.to_be_bytes();
-            let tree = TreeId(at as u8);
+            let tree = [LATEST, DEAD][at];
             let model = &mut models[at];
             let range = (bound(random), bound(random));
             let start = range.0.as_ref();
@@ -556,7 +585,7 @@ mod tests {
         }
         let mut batch = StoredBatch::begin(&store).unwrap();
         let all = (Unbounded, Unbounded);
-        for tree in [0, 1].map(TreeId) {
+        for tree in [LATEST, DEAD] {
             assert!(batch.delete_range(tree, all).unwrap() > 0);
         }
         assert_eq!(batch.sums(TRIE, all).unwrap(), Sums::default());

@@ -28,7 +28,7 @@ use crate::mvcc::keys::Revision;
 use crate::mvcc::reply::ReplyBudget;
 use crate::mvcc::store::{CommandResponse, Reply, WriteTxn};
 use crate::mvcc::write::BatchWriter;
-use crate::mvcc::{LATEST, UNDO_LOG, lease, txn};
+use crate::mvcc::{LATEST, UNDO_LOG, lease, long_keys, txn};
 
 /// A way to apply a command that has met damage. Each one needs less of the store than the one
 /// before it.
@@ -226,8 +226,9 @@ impl Way<'_, '_> {
 
     /// Makes reads of `key` fail, unless they do so already.
     fn mark(&mut self, key: &[u8]) -> Result<()> {
-        let found = unless_damaged(self.writer.batch.get(LATEST, key))?;
-        if found.is_none_or(|value| value.as_deref() == Some(LOST)) {
+        // A damaged value does not suffice: lists of keys and compares still read the fields before it.
+        let found = unless_damaged(self.writer.batch.peek(LATEST, key))?;
+        if found.is_none_or(|found| found.is_some_and(|it| it.length == LOST.len())) {
             return Ok(());
         }
         tracing::error!(
@@ -239,7 +240,9 @@ impl Way<'_, '_> {
         // The hash, the sizes and the leases then do without the key, so a later write can replace the mark.
         if let Some(lease) = lease_of(self.writer, key)? {
             self.guesses.leases.insert(lease);
-            self.remove(key, Action::Silent)?;
+            if is_removable(self.writer, key)? {
+                self.remove(key, Action::Silent)?;
+            }
         }
         self.guesses.has_marks = true;
         self.writer.batch.put(LATEST, key, LOST)?;
@@ -270,6 +273,11 @@ fn lease_of(writer: &BatchWriter<'_>, key: &[u8]) -> Result<Option<i64>> {
 
 fn is_readable(writer: &BatchWriter<'_>, key: &[u8]) -> Result<bool> {
     Ok(lease_of(writer, key)?.is_some())
+}
+
+/// Returns false for a long key with a damaged value, which its change in UNDO_LOG would have to copy.
+fn is_removable(writer: &BatchWriter<'_>, key: &[u8]) -> Result<bool> {
+    Ok(!long_keys::is_long(key) || unless_damaged(writer.batch.get(LATEST, key))?.is_some())
 }
 
 /// Returns whether `put` was valid. The keys of a lease prove that it exists, if its own entry is lost.

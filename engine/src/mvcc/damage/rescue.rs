@@ -100,10 +100,7 @@ impl Store {
             }
             ControlFlow::Continue(())
         })?;
-        let stored = self.backend().snapshot()?;
-        if !self.is_trie_vacant
-            && unless_damaged(long_keys::list(&*stored, LATEST, &mut names))?.is_none()
-        {
+        if !self.is_trie_vacant && !long_keys::list(self.backend(), LATEST, &mut names)? {
             losses.push(Loss::LongKeys);
         }
         let view = self.view();

@@ -194,7 +194,7 @@ fn a_wide_range_at_an_old_revision_includes_keys_that_were_deleted_since() {
     let mut backward = all();
     forward.revision = before;
     backward.revision = before;
-    backward.sort_order = varve_types::SortOrder::Descend;
+    backward.sort_order = SortOrder::Descend;
     let mut expected: Vec<_> = (0..1000).map(|number| format!("k{number:03}=v")).collect();
     let answer = bench.range(&forward).unwrap();
     assert_eq!(show(&answer.kvs), expected.join(" "));

@@ -1,9 +1,10 @@
 //! Single commands of a sole member that meet a damaged leaf of keys.
 
+use varve_engine::conformance::Random;
 use varve_engine::mvcc::SnapshotSource;
 use varve_types::{
     ApiError, Command, Compare, CompareTarget, DeleteRangeRequest, KeyRange, LeaseGrantRequest,
-    LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
+    LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
 use super::stores::{Damaged, Kind, Open};
@@ -255,4 +256,52 @@ fn a_scan_never_leaves_out_a_long_key_whose_page_is_damaged() {
     );
     let count = store.view().unwrap().count(KeyRange::From(b"\0"), 0);
     assert!(count.unwrap_err().is_damage());
+}
+
+#[test]
+fn a_rescue_copies_the_long_keys_beside_a_damaged_leaf_of_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Kind::Member.open(dir.path());
+    let long = Vec::from_iter((b'a'..=b'h').map(|byte| [byte; 2106]));
+    let mut keys = Vec::from_iter(long.iter().map(|key| &key[..]));
+    keys.push(b"short");
+    for key in &keys {
+        store.apply(&command(key, b"value")).unwrap();
+    }
+    store.checkpoint();
+    store.close();
+    let file = Kind::Member.store_file(dir.path());
+    pages::zero(&file, pages::first_leaf(&file, 7));
+    let (losses, values) = Kind::Member.rescue(dir.path(), &keys[2..]);
+    assert_eq!((losses, values), (1, vec![Some(b"value".to_vec()); 7]));
+}
+
+#[test]
+fn a_replayed_condition_on_a_damaged_value_does_not_leave_the_former_fields_of_its_key() {
+    let mut value = vec![0; 3000];
+    let mut random = Random::new(1);
+    value.fill_with(|| random.below(256) as u8);
+    for key in [&b"lock"[..], &[b'l'; 2100]] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Kind::Member.open(dir.path());
+        store.apply(&command(key, &value)).unwrap();
+        let store = reopened(store, Kind::Member, dir.path());
+        let is_unchanged = Compare::equal(key, CompareTarget::Value(&value));
+        let replace = txn(vec![is_unchanged], vec![put(key)]);
+        store.apply(&replace).unwrap();
+        let crashed = copy_of(dir.path());
+        let file = Kind::Member.store_file(crashed.path());
+        let mut bytes = std::fs::read(&file).unwrap();
+        let found = bytes.windows(32).position(|it| *it == value[1500..1532]);
+        bytes[found.unwrap()] ^= 1;
+        std::fs::write(&file, bytes).unwrap();
+
+        let store = Kind::Member.open(crashed.path());
+        let view = store.view().unwrap();
+        let mut request = RangeRequest::new(key, b"");
+        request.keys_only = true;
+        assert!(view.range(&request).unwrap_err().is_damage());
+        let count = view.count(KeyRange::One(key), 0);
+        assert!(count.unwrap_err().is_damage());
+    }
 }
