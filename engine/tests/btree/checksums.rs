@@ -309,6 +309,17 @@ fn a_key_that_changes_after_its_first_read_is_not_reported_as_absent() {
 }
 
 #[test]
+fn a_batch_does_not_take_a_changed_key_for_absent() {
+    let (disk, store) = build(LENGTHS[1]);
+    let marked = b"0007/marked key";
+    publish(&store, |batch| batch.put(TREE, marked, b"value").unwrap());
+    store.checkpoint().unwrap();
+    assert!(store.snapshot().unwrap().get(TREE, marked).is_ok());
+    flip(&disk, b"marked key");
+    assert!(fails(store.begin().unwrap().get(TREE, marked)));
+}
+
+#[test]
 fn no_scan_is_short_after_the_count_of_a_leaf_or_a_branch_has_changed() {
     const KIND: usize = 4;
     const SLOTS: usize = 6;

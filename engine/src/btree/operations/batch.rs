@@ -190,6 +190,9 @@ impl<'b> WriteBatch<'b> {
         let view = self.pages.view();
         let entry = cursor.entry(view, root, key)?;
         view.verify_old_leaf(view.page(cursor.path.leaf().page)?)?;
+        if entry.is_none() {
+            cursor.verify_miss(view)?;
+        }
         Ok(entry)
     }
 

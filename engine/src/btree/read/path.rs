@@ -88,6 +88,8 @@ pub(crate) struct TreeCursor {
     key: Vec<u8>,
     /// Whether the last key searched for exists.
     pub(crate) found: bool,
+    /// The leaf of the last verified miss, and whether its branches were verified too.
+    verified: Option<(PageNumber, bool)>,
 }
 
 impl TreeCursor {
@@ -121,6 +123,26 @@ impl TreeCursor {
             return Ok(Some(view.entry(view.page(leaf.page)?, leaf.index)));
         }
         Ok(None)
+    }
+
+    /// Fails if the last key was not found because a page has changed since its first read. It
+    /// verifies the pages that [`find`](super::find) does, but not twice in a row.
+    pub(crate) fn verify_miss(&mut self, view: StateView<'_>) -> Result<()> {
+        let PathStep { page, index } = self.path.leaf();
+        let leaf = view.page(page)?;
+        let at_edge = index == 0 || index == leaf.count();
+        if (self.verified).is_some_and(|(last, all)| last == page && (all || !at_edge)) {
+            return Ok(());
+        }
+        if at_edge {
+            for step in self.path.steps() {
+                view.verify_again(view.page(step.page)?)?;
+            }
+        } else {
+            view.verify_again(leaf)?;
+        }
+        self.verified = Some((page, at_edge));
+        Ok(())
     }
 
     /// Moves to `key` if it certainly belongs to the current leaf: between two of its keys, or
