@@ -16,7 +16,8 @@ use crate::service::Service;
 /// Maximum number of encoded messages of a streamed reply that are queued for the client. The sending method
 /// waits while the queue is full. Messages that are queued together share a write to the socket.
 const WAITING_PIECES: usize = 128;
-/// Bytes of messages after which the sending method waits until at most one of them is queued.
+/// Bytes of messages after which the sending method waits until at most one of them is queued. While the
+/// client memory is scarce, it always does.
 const WAITING_BYTES: usize = 32 << 10;
 /// Size in bytes up to which a streamed reply message waits indefinitely for room in the memory budget. For a
 /// larger one, the wait times out.
@@ -117,7 +118,8 @@ impl<M> Out<M> {
 
     /// Waits until the client has read enough for another message.
     pub(super) async fn turn(&self) -> Turn<'_> {
-        let is_full = self.sent_bytes.load(Ordering::Relaxed) >= WAITING_BYTES;
+        let is_full = self.sent_bytes.load(Ordering::Relaxed) >= WAITING_BYTES
+            || self.account.is_memory_scarce();
         let places = if is_full { WAITING_PIECES - 1 } else { 1 };
         let reserved = self.pieces.reserve_many(places).await;
         let Some(place) = reserved.ok().and_then(|mut places| places.next()) else {
@@ -186,5 +188,14 @@ mod tests {
             while pieces.try_recv().is_ok() {}
             assert!(send().is_some());
         }
+    }
+
+    #[tokio::test]
+    async fn a_stream_queues_only_two_messages_while_memory_is_scarce() {
+        let account = Account::new(&ClientMemory::new(64 << 20), &Arc::default());
+        let _others = account.charge(40 << 20).unwrap();
+        let (out, _pieces) = Out::charging(account, |bytes| vec![0; *bytes]);
+        let send = || tokio::task::unconstrained(out.send(10)).now_or_never();
+        assert_eq!(std::iter::from_fn(send).count(), 2);
     }
 }

@@ -45,6 +45,11 @@ impl Account {
         })
     }
 
+    /// Returns whether the client memory of the node [is scarce](ClientMemory::is_scarce).
+    pub(crate) fn is_memory_scarce(&self) -> bool {
+        self.memory.is_scarce()
+    }
+
     /// Reserves memory. Fails if the budget is exhausted.
     pub fn charge(self: &Arc<Self>, bytes: usize) -> Result<Charge, ApiError> {
         let account = Arc::clone(self);
