@@ -8,6 +8,9 @@
 //! run reads one from the store. Adjacent runs of similar length are merged, so a history has few
 //! runs, in whichever order the watches arrive.
 //!
+//! A run costs more than a plain scan. So a full cache takes a new one only from a watch that is behind
+//! another: a single watch would evict each run before the next watch needs it.
+//!
 //! Invariants:
 //! - A run has every change from its start up to its end. That never changes, so a run is valid for
 //!   all views.
@@ -151,20 +154,34 @@ struct Cache {
     runs: BTreeMap<Revision, (Arc<Run>, u64)>,
     bytes: usize,
     uses: u64,
+    /// The revision that was last searched in vain.
+    last_miss: Revision,
+}
+
+/// The result of a search in the [`Cache`].
+enum Found {
+    Run(Arc<Run>),
+    /// A new run is worth reading, at most up to this revision.
+    Room(Revision),
+    NoRoom,
 }
 
 impl Cache {
-    /// Returns the run that has the revision `at`. If there is none, returns the start of the next one.
-    fn find(&mut self, at: Revision) -> Result<Arc<Run>, Revision> {
+    /// Returns the run that has the revision `at`.
+    fn find(&mut self, at: Revision) -> Found {
         self.uses += 1;
         if let Some((_, (run, used))) = self.runs.range_mut(..=at).next_back()
             && at < run.end
         {
             *used = self.uses;
-            return Ok(Arc::clone(run));
+            return Found::Run(Arc::clone(run));
+        }
+        let is_ahead = at > std::mem::replace(&mut self.last_miss, at);
+        if is_ahead && self.bytes + 2 * READ_RUN_BYTES > MAX_BYTES {
+            return Found::NoRoom;
         }
         let next = self.runs.range(at..).next();
-        Err(next.map_or(Revision::first_of(i64::MAX), |(start, _)| *start))
+        Found::Room(next.map_or(Revision::first_of(i64::MAX), |(start, _)| *start))
     }
 
     /// Returns the cached runs before and after `run`.
@@ -213,21 +230,31 @@ pub(crate) struct KeyIndex(Mutex<Cache>);
 
 impl KeyIndex {
     /// Passes over the changes outside `range` from `from` on, at most up to the end of one run.
-    pub(super) fn skip(&self, view: &Arc<View>, range: KeyRange<'_>, from: Revision) -> Skipped {
+    /// Returns `None` if the watch had better scan them.
+    pub(super) fn skip(
+        &self,
+        view: &Arc<View>,
+        range: KeyRange<'_>,
+        from: Revision,
+    ) -> Option<Skipped> {
         let mut scanned = 0;
         let found = self.0.lock().find(from);
         // The store is read without the lock, because it may wait for the disk.
-        let run = found.unwrap_or_else(|limit| {
-            let run = Run::read(view, from, limit);
-            scanned = run.revisions.len();
-            self.keep(run)
-        });
+        let run = match found {
+            Found::Run(run) => run,
+            Found::Room(limit) => {
+                let run = Run::read(view, from, limit);
+                scanned = run.revisions.len();
+                self.keep(run)
+            }
+            Found::NoRoom => return None,
+        };
         let event = run.first_change(range, from);
-        Skipped {
+        Some(Skipped {
             next: event.unwrap_or(run.end),
             is_event: event.is_some(),
             scanned,
-        }
+        })
     }
 
     /// Merges a new run with its neighbours, and caches the result.
@@ -262,12 +289,14 @@ mod tests {
         store
     }
 
-    /// Passes over all changes from `from` on. Returns how many were read from the store.
+    /// Passes over the changes from `from` on, until the index has no room. Returns how many were read from
+    /// the store.
     fn skip_all(index: &KeyIndex, view: &Arc<View>, from: i64) -> usize {
         let mut next = Revision::first_of(from);
         let mut scanned = 0;
-        while next.main <= view.revision() {
-            let skipped = index.skip(view, KeyRange::One(b"none"), next);
+        while next.main <= view.revision()
+            && let Some(skipped) = index.skip(view, KeyRange::One(b"none"), next)
+        {
             assert!(skipped.next > next);
             next = skipped.next;
             scanned += skipped.scanned;
@@ -291,10 +320,18 @@ mod tests {
     }
 
     #[test]
-    fn the_index_of_a_long_history_keeps_to_its_memory() {
+    fn a_full_index_keeps_its_runs_for_a_single_watch_and_evicts_them_for_two() {
         let view = history(MAX_BYTES / 1000 * 5 / 4, 1000).view();
         let index = KeyIndex::default();
-        skip_all(&index, &view, 2);
+        let cached = skip_all(&index, &view, 2) as i64;
+        assert!(cached > view.revision() / 2 && cached < view.revision() - 1000);
+        assert!(skip_all(&index, &view, 2) < cached as usize / 10);
+
+        let mut next = Revision::first_of(2 + cached);
+        while next.main <= view.revision() {
+            let skip = || index.skip(&view, KeyRange::One(b"none"), next);
+            next = skip().or_else(skip).unwrap().next;
+        }
         let cache = index.0.lock();
         let bytes: usize = cache.runs.values().map(|(run, _)| run.bytes()).sum();
         assert!((MAX_BYTES / 2..=MAX_BYTES).contains(&bytes), "{bytes}");

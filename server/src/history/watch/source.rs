@@ -57,7 +57,7 @@ impl EventSource {
     pub(crate) fn read(
         &self,
         view: &Arc<View>,
-        index: Option<&KeyIndex>,
+        mut index: Option<&KeyIndex>,
         wanted: Wanted<'_>,
         mut next: Revision,
         visit: &mut impl FnMut(EventRef<'_>) -> ControlFlow<()>,
@@ -75,13 +75,16 @@ impl EventSource {
                 }
                 Self::Store => scan_store(view, wanted, next, limits, visit)?,
             };
-            let Some(index) = index.filter(|_| scan.is_in_gap) else {
+            if index.is_none() || !scan.is_in_gap {
                 return Ok(scan.end);
-            };
+            }
             next = scan.end.next;
             left = left.saturating_sub(scan.scanned);
             while left > 0 && next.main <= view.revision() {
-                let skipped = index.skip(view, wanted.range, next);
+                let Some(skipped) = index.and_then(|it| it.skip(view, wanted.range, next)) else {
+                    index = None;
+                    break;
+                };
                 left = left.saturating_sub(SEARCH_COST + skipped.scanned);
                 if std::mem::replace(&mut next, skipped.next) == next || skipped.is_event {
                     break;
