@@ -22,7 +22,7 @@ use super::open_store::{self, OpenStore};
 use super::options::Options;
 use super::pending::Pending;
 use super::table::NAMED;
-use super::watch::Watch;
+use super::watch::{Waiting, Watch};
 use crate::backend::{Damage, Direction, Stats, ValueStats};
 use crate::btree;
 use crate::disk::Disk;
@@ -59,6 +59,7 @@ pub struct Written {
 pub struct Db {
     store: OpenStore<Written>,
     reader: Reader,
+    waiting: Arc<Waiting>,
     options: Options,
 }
 
@@ -105,17 +106,23 @@ impl Db {
 
     fn new(access: Access<'_>, dir: &Path, options: Options) -> Result<Self> {
         let mut reader = None;
+        let waiting = Arc::<Waiting>::default();
         let make = |backend| {
             let store = Store::open(backend)?;
             let upkeep = Upkeep::default();
             reader = Some(store.reader());
-            Ok(Revisioned { store, upkeep })
+            Ok(Revisioned {
+                store,
+                upkeep,
+                waiting: Arc::clone(&waiting),
+            })
         };
         let store = open_store::open(access, dir, &options, identity::DB, make)?;
         let reader = reader.ok_or_else(|| DbError::Stopped("it was never made".to_owned()))?;
         Ok(Self {
             store,
             reader,
+            waiting,
             options,
         })
     }
@@ -338,7 +345,7 @@ impl Db {
     ///
     /// # Errors
     /// The watch yields [`DbError::Api`] with `Compacted` if a compaction has passed the revisions that it
-    /// has read, and those [of reads](super::DbError#errors-of-reads). After the last change of a store that
+    /// has read while no call of it was waiting, and those [of reads](super::DbError#errors-of-reads). After the last change of a store that
     /// takes no writes, it yields [`DbError::ReadOnly`] or [`DbError::Stopped`].
     pub fn watch(&self, range: impl Into<Keys>, revision: i64) -> Watch<'_> {
         let revision = match revision {
@@ -397,6 +404,10 @@ impl Db {
 
     pub(super) fn gate(&self) -> &Gate<Written> {
         self.store.gate()
+    }
+
+    pub(super) fn waiting(&self) -> &Waiting {
+        &self.waiting
     }
 
     pub(super) fn backend(&self) -> &LayeredStore {
@@ -499,6 +510,7 @@ fn mismatch(other: &CommandResponse) -> DbError {
 struct Revisioned {
     store: Store,
     upkeep: Upkeep,
+    waiting: Arc<Waiting>,
 }
 
 impl Revisioned {
@@ -582,6 +594,7 @@ impl BatchStore for Revisioned {
     }
 
     fn maintain(&mut self, now: Instant, is_idle: bool) -> Result<bool> {
+        self.store.keep_from(self.waiting.oldest());
         Ok(self.store.tidy_and_mend(&mut self.upkeep, now, is_idle)?)
     }
 }
