@@ -91,7 +91,7 @@ pub enum BackendError {
         tree: u8,
     },
     /// This build has no engine of that name.
-    #[error("there is no engine {name:?}: the engines are {}, or name a shared library such as ./mine.so", super::names::names().join(", "))]
+    #[error("there is no engine {name:?}: the engines are {}, or name a shared library such as ./mine.so{}", super::names::names().join(", "), super::names::feature_hint(name))]
     UnknownEngine {
         /// The requested engine name, which matches no engine.
         name: String,

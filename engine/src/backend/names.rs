@@ -47,3 +47,13 @@ pub fn names() -> Vec<&'static str> {
     let registered = REGISTERED.read().unwrap_or_else(PoisonError::into_inner);
     registered.iter().chain(BUILT_IN).copied().collect()
 }
+
+/// Returns the end of the error for the unknown engine `name`, which names its feature if it has one.
+pub(super) fn feature_hint(name: &str) -> String {
+    match name {
+        "lmdb" | "redb" | "fjall" | "sqlite" => {
+            format!("; for this one, build with the feature `{name}`")
+        }
+        _ => String::new(),
+    }
+}

@@ -29,7 +29,7 @@ struct Layers {
     scrub_position: Mutex<Vec<u8>>,
 }
 
-/// Adds no layer to an engine whose values are plain, as those of [`backend::open`](crate::backend::open) are.
+/// Adds no layer to an engine whose values are plain, or that decodes them itself.
 impl From<Arc<dyn Backend>> for LayeredStore {
     fn from(engine: Arc<dyn Backend>) -> Self {
         Self::of(engine, None, Arc::default())
