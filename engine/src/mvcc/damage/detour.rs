@@ -245,7 +245,7 @@ impl Way<'_, '_> {
             }
         }
         self.guesses.has_marks = true;
-        self.writer.batch.put(LATEST, key, LOST)?;
+        self.writer.put_mark(key)?;
         self.take_revision()
     }
 

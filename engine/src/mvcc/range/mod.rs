@@ -17,7 +17,7 @@ pub(super) use self::filter::Filter;
 use self::sort::Sorter;
 use super::LATEST;
 use super::budget::StepBudget;
-use super::damage::check_not_lost;
+use super::damage::check_unmarked;
 use super::entries::{key_value, range_sums};
 use super::error::Result;
 use super::history::{Detail, VersionVisitor, Walk, walk_at, walk_latest_from};
@@ -74,12 +74,10 @@ fn count_step(
     count: &mut Count,
     budget: &mut StepBudget,
 ) -> Result<Option<i64>> {
+    check_unmarked(read, range)?;
     match (at, range) {
         (ReadAt::Latest, KeyRange::One(key)) => {
-            let Some(found) = read.peek(LATEST, key)? else {
-                return Ok(Some(0));
-            };
-            check_not_lost(LATEST, key, &found.bytes).map(|()| Some(1))
+            Ok(Some(i64::from(read.peek(LATEST, key)?.is_some())))
         }
         (ReadAt::Latest, _) => Ok(Some(range_sums(read, LATEST, range)?.entries as i64)),
         (ReadAt::Revision(revision), _) => count.step(read, range, revision, budget),

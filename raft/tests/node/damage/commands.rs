@@ -301,7 +301,12 @@ fn a_replayed_condition_on_a_damaged_value_does_not_leave_the_former_fields_of_i
         let mut request = RangeRequest::new(key, b"");
         request.keys_only = true;
         assert!(view.range(&request).unwrap_err().is_damage());
-        let count = view.count(KeyRange::One(key), 0);
-        assert!(count.unwrap_err().is_damage());
+        for range in [KeyRange::One(key), KeyRange::From(b"a")] {
+            assert!(view.count(range, 0).unwrap_err().is_damage());
+        }
+        assert_eq!(view.count(KeyRange::From(b"m"), 0).unwrap(), 0);
+        store.apply(&command(key, b"again")).unwrap();
+        let count = store.view().unwrap().count(KeyRange::From(b"a"), 0);
+        assert_eq!(count.unwrap(), 1);
     }
 }
