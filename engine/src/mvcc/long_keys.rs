@@ -130,6 +130,12 @@ pub(super) fn is_long(key: &[u8]) -> bool {
     key.len() > MAX_STORED_KEY_BYTES
 }
 
+/// Returns whether the keys of `tree` contain users' keys. Those of the pieces of deletions do, which share
+/// their tree with the trie.
+fn takes_long_keys(tree: TreeId) -> bool {
+    matches!(tree, LATEST | DEAD | LEASED | TRIE)
+}
+
 /// Returns the stored key of the entry in trie node `node` that leads to `rest`, the part of a key
 /// below it.
 fn entry_of(node: u64, rest: &[u8]) -> Vec<u8> {
@@ -191,10 +197,12 @@ impl<S: Deref<Target: Read>> LongKeys<S> {
         self.last_node.is_some()
     }
 
-    /// Returns whether a scan of `tree` must look into the trie. Only users' keys can be long.
+    /// Returns whether a scan of `tree` must look into the trie.
     fn scans_trie(&self, tree: TreeId) -> bool {
-        let may_have_keys = |last| last != UNKNOWN_NODE || !self.is_vacant;
-        self.last_node.is_some_and(may_have_keys) && matches!(tree, LATEST | DEAD | LEASED)
+        match self.last_node {
+            Some(UNKNOWN_NODE) => !self.is_vacant && matches!(tree, LATEST | DEAD | LEASED),
+            last_node => last_node.is_some() && takes_long_keys(tree),
+        }
     }
 
     /// Returns the trie node below `node` for `rest`, which is longer than a chunk.
@@ -449,10 +457,7 @@ impl LongKeys<LayeredBatch<'_>> {
     }
 
     fn put_long(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        debug_assert!(
-            matches!(tree, LATEST | DEAD | LEASED),
-            "scans would miss it"
-        );
+        debug_assert!(takes_long_keys(tree), "scans would miss the key");
         let (mut node, mut rest) = self.descend(tree, key)?;
         while rest.len() > CHUNK_BYTES {
             let child = self.last_node.map_or(Some(0), |last| last.checked_add(1));

@@ -192,8 +192,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_queues_only_two_messages_while_memory_is_scarce() {
-        let account = Account::new(&ClientMemory::new(64 << 20), &Arc::default());
-        let _others = account.charge(40 << 20).unwrap();
+        let memory = ClientMemory::new(64 << 20);
+        let account = Account::new(&memory, &Arc::default());
+        let _others = account.charge(memory.usage().1 / 4 * 3).unwrap();
         let (out, _pieces) = Out::charging(account, |bytes| vec![0; *bytes]);
         let send = || tokio::task::unconstrained(out.send(10)).now_or_never();
         assert_eq!(std::iter::from_fn(send).count(), 2);
