@@ -345,8 +345,8 @@ impl Db {
     ///
     /// # Errors
     /// The watch yields [`DbError::Api`] with `Compacted` if a compaction has passed the revisions that it
-    /// has read while no call of it was waiting, and those [of reads](super::DbError#errors-of-reads). After the last change of a store that
-    /// takes no writes, it yields [`DbError::ReadOnly`] or [`DbError::Stopped`].
+    /// has read while no call of it was waiting, and those [of reads](super::DbError#errors-of-reads). After
+    /// the last change of a store that takes no writes, it yields [`DbError::ReadOnly`] or [`DbError::Stopped`].
     pub fn watch(&self, range: impl Into<Keys>, revision: i64) -> Watch<'_> {
         let revision = match revision {
             ..=0 => self.revision() + 1,
