@@ -65,8 +65,8 @@ pub(super) const STATE: &[u8] = b"mvcc/state";
 pub(super) const PRUNED: &[u8] = b"mvcc/pruned";
 /// The key in the metadata tree that is present while a snapshot is being loaded.
 pub(super) const LOADING: &[u8] = b"mvcc/loading";
-/// The key in the metadata tree that counts the keys that are marked as lost. Absent if there are none.
-pub(super) const MARKS: &[u8] = b"mvcc/marks";
+/// Prefix of the keys in the metadata tree that each hold a key that is marked as lost.
+pub(super) const MARKED: &[u8] = b"mvcc/marked/";
 /// Prefix of the metadata keys that store each cluster member's name and client URLs. The member id follows,
 /// in big-endian.
 pub(super) const MEMBER: &[u8] = b"member/";

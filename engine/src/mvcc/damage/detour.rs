@@ -242,6 +242,8 @@ impl Way<'_, '_> {
             self.guesses.leases.insert(lease);
             if is_removable(self.writer, key)? {
                 self.remove(key, Action::Silent)?;
+            } else {
+                self.writer.discount(key)?;
             }
         }
         self.guesses.has_marks = true;

@@ -1,57 +1,77 @@
 //! The keys that a [detour](super::detour) has marked as [`LOST`].
 //!
-//! A marked key may exist or not, so a count of a range fails if it has one. META holds the number of marks,
-//! so that only a store with marks searches for them.
+//! A marked key may exist or not, so a count of a range fails if it has one. META has a record with each marked
+//! key, so that a count need not search its range.
 //!
-//! A key that is written again begins a new life. Its change is a lost entry, so that no read of an older revision takes the
-//! key for absent.
+//! A key that is written again begins a new life. Its change is a lost entry, so that no read of an older
+//! revision takes the key for absent.
 
-use std::ops::ControlFlow;
+use std::ops::Bound;
 
 use varve_types::{KeyRange, KeyValue, PutRequest};
 
 use super::{LOST, check_not_lost};
-use crate::backend::Read;
-use crate::mvcc::entries::{peek_range, put_meta};
-use crate::mvcc::error::{MvccError, Result};
-use crate::mvcc::keys::MARKS;
+use crate::backend::{Direction, Read, break_if};
+use crate::mvcc::entries::{decode, has_metadata, peek, put_meta, scan};
+use crate::mvcc::error::Result;
+use crate::mvcc::hash::{known_hash, value_hash};
+use crate::mvcc::keys::MARKED;
 use crate::mvcc::reply::ReplyBudget;
+use crate::mvcc::usage::entry_bytes;
 use crate::mvcc::write::{BatchWriter, Special};
 use crate::mvcc::{LATEST, META, UNDO_LOG};
 
-fn count_marks(read: &dyn Read) -> Result<u64> {
-    let Some(record) = read.get(META, MARKS)? else {
-        return Ok(0);
-    };
-    let count = record[..].try_into().map(u64::from_le_bytes);
-    count.map_err(|_| MvccError::damaged(META, MARKS, "not a number"))
+/// The name of a mark's record has at most this many bytes of its key.
+const NAMED_BYTES: usize = 256;
+
+/// Returns the part of a record's name that orders it by `key`.
+fn beginning_of_name(key: &[u8]) -> Vec<u8> {
+    [MARKED, &key[..key.len().min(NAMED_BYTES)]].concat()
+}
+
+fn name_of(key: &[u8]) -> Vec<u8> {
+    let mut name = beginning_of_name(key);
+    if key.len() > NAMED_BYTES {
+        name.extend(value_hash(key).to_le_bytes());
+    }
+    name
 }
 
 /// Fails if a key of `range` is marked.
 pub(in crate::mvcc) fn check_unmarked(read: &dyn Read, range: KeyRange<'_>) -> Result<()> {
-    if count_marks(read)? == 0 {
-        return Ok(());
-    }
-    peek_range(read, range, &mut |key, found| {
-        if found.is_whole() {
-            check_not_lost(LATEST, key, &found.bytes)?;
+    let (KeyRange::One(first) | KeyRange::From(first) | KeyRange::Between(first, _)) = range;
+    let start = beginning_of_name(first);
+    let end = KeyRange::prefix_end(MARKED);
+    let bounds = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
+    scan(read, META, bounds, Direction::Forward, &mut |name, key| {
+        if range.contains(key) {
+            check_not_lost(LATEST, key, LOST)?;
         }
-        Ok(ControlFlow::Continue(()))
+        // Keys with the same beginning are in no order. Any other key lies beyond the range.
+        Ok(break_if(key.len() <= NAMED_BYTES && *name != start))
     })
 }
 
 impl BatchWriter<'_> {
-    /// Replaces the record of `key`, which is not marked yet.
+    /// Replaces the record of `key` by a mark.
     pub(super) fn put_mark(&mut self, key: &[u8]) -> Result<()> {
         self.batch.put(LATEST, key, LOST)?;
-        self.add_to_marks(1)
+        put_meta(self.batch.stored_mut(), &name_of(key), key)
     }
 
-    fn add_to_marks(&mut self, change: i64) -> Result<()> {
-        match count_marks(&*self.batch)?.saturating_add_signed(change) {
-            0 => Ok(self.batch.delete(META, MARKS).map(drop)?),
-            count => put_meta(self.batch.stored_mut(), MARKS, &count.to_le_bytes()),
-        }
+    /// Takes `key` out of the hash, the sizes and its lease, without reading its value and without a change
+    /// in UNDO_LOG. The caller then marks it.
+    pub(super) fn discount(&mut self, key: &[u8]) -> Result<()> {
+        let Some(found) = peek(&*self.batch, LATEST, key, has_metadata)? else {
+            return Ok(());
+        };
+        let record = decode(LATEST, key, &found.bytes)?;
+        let value_bytes = found.length - found.bytes.len() + record.value.len();
+        let lease = record.lease;
+        self.state.hash = self.state.hash.wrapping_sub(known_hash(key, &record));
+        (self.state.usage).remove_live(entry_bytes(key.len(), value_bytes));
+        drop(found);
+        self.move_key(key, lease, 0)
     }
 
     /// Returns whether the key of `put` is marked, and `put` needs nothing of its former version.
@@ -71,9 +91,48 @@ impl BatchWriter<'_> {
     ) -> Result<Option<KeyValue>> {
         let change = self.next_revision().log_key();
         self.batch.delete(LATEST, put.key)?;
-        self.add_to_marks(-1)?;
+        self.batch.delete(META, &name_of(put.key))?;
         self.write_version(put, special, budget)?;
         self.batch.put(UNDO_LOG, &change, LOST)?;
         Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::conformance::Random;
+    use crate::engines::memory::Memory;
+    use crate::layered::LayeredStore;
+    use crate::mvcc::layers::StoredBatch;
+
+    /// Returns a key that is short, or that ends near the end of a name.
+    fn key(random: &mut Random) -> Vec<u8> {
+        let mut key = vec![1; [1, NAMED_BYTES - 1][random.below(2)]];
+        key.extend((0..random.below(4)).map(|_| random.below(3) as u8));
+        key
+    }
+
+    #[test]
+    fn a_count_fails_exactly_if_its_range_has_a_marked_key() {
+        let random = &mut Random::new(1);
+        for _ in 0..200 {
+            let store = LayeredStore::from(Arc::new(Memory::new()));
+            let mut batch = StoredBatch::begin(&store).unwrap();
+            let marked = [(); 4].map(|()| key(random));
+            for key in &marked {
+                put_meta(&mut batch, &name_of(key), key).unwrap();
+            }
+            for _ in 0..50 {
+                let [first, end] = [(); 2].map(|()| key(random));
+                let between = KeyRange::Between(&first, &end);
+                for range in [KeyRange::One(&first), KeyRange::From(&first), between] {
+                    let has_mark = marked.iter().any(|key| range.contains(key));
+                    assert_eq!(check_unmarked(&*batch, range).is_err(), has_mark);
+                }
+            }
+        }
     }
 }

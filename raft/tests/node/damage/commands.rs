@@ -284,7 +284,11 @@ fn a_replayed_condition_on_a_damaged_value_does_not_leave_the_former_fields_of_i
     for key in [&b"lock"[..], &[b'l'; 2100]] {
         let dir = tempfile::tempdir().unwrap();
         let store = Kind::Member.open(dir.path());
-        store.apply(&command(key, &value)).unwrap();
+        let grant = LeaseGrantRequest { id: 7, ttl: 600 };
+        store.apply(&Command::LeaseGrant(grant)).unwrap();
+        let mut leased = PutRequest::new(key, &value);
+        leased.lease = 7;
+        store.apply(&Command::Put(leased)).unwrap();
         let store = reopened(store, Kind::Member, dir.path());
         let is_unchanged = Compare::equal(key, CompareTarget::Value(&value));
         let replace = txn(vec![is_unchanged], vec![put(key)]);
@@ -306,7 +310,13 @@ fn a_replayed_condition_on_a_damaged_value_does_not_leave_the_former_fields_of_i
         }
         assert_eq!(view.count(KeyRange::From(b"m"), 0).unwrap(), 0);
         store.apply(&command(key, b"again")).unwrap();
+        let revoke = LeaseRevokeRequest { id: 7 };
+        store.apply(&Command::LeaseRevoke(revoke)).unwrap();
         let count = store.view().unwrap().count(KeyRange::From(b"a"), 0);
         assert_eq!(count.unwrap(), 1);
+        drop(view);
+        store.apply(&command(b"other", b"")).unwrap();
+        store.compact();
+        store.view().unwrap().check().unwrap();
     }
 }
