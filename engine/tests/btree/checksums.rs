@@ -296,27 +296,31 @@ fn values_that_follow_a_damaged_one_in_its_segment_are_readable_after_a_restart(
     assert_eq!(unreadable(&*snapshot, 0..2 * COUNT, 200), [VICTIM]);
 }
 
-#[test]
-fn a_key_that_changes_after_its_first_read_is_not_reported_as_absent() {
+const CHANGED_KEY: &[u8] = b"0007/marked key";
+
+/// Returns a store in whose file [`CHANGED_KEY`] has changed after its first read.
+fn with_changed_key() -> Btree {
     let (disk, store) = build(LENGTHS[1]);
-    let marked = b"0007/marked key";
-    publish(&store, |batch| batch.put(TREE, marked, b"value").unwrap());
+    publish(&store, |batch| {
+        batch.put(TREE, CHANGED_KEY, b"value").unwrap()
+    });
     store.checkpoint().unwrap();
     let read = store.snapshot().unwrap();
-    assert!(read.get(TREE, marked).unwrap().is_some());
+    assert!(read.get(TREE, CHANGED_KEY).unwrap().is_some());
     flip(&disk, b"marked key");
-    assert!(fails(read.get(TREE, marked)));
+    store
+}
+
+#[test]
+fn a_key_that_changes_after_its_first_read_is_not_reported_as_absent() {
+    let store = with_changed_key();
+    assert!(fails(store.snapshot().unwrap().get(TREE, CHANGED_KEY)));
 }
 
 #[test]
 fn a_batch_does_not_take_a_changed_key_for_absent() {
-    let (disk, store) = build(LENGTHS[1]);
-    let marked = b"0007/marked key";
-    publish(&store, |batch| batch.put(TREE, marked, b"value").unwrap());
-    store.checkpoint().unwrap();
-    assert!(store.snapshot().unwrap().get(TREE, marked).is_ok());
-    flip(&disk, b"marked key");
-    assert!(fails(store.begin().unwrap().get(TREE, marked)));
+    let store = with_changed_key();
+    assert!(fails(store.begin().unwrap().get(TREE, CHANGED_KEY)));
 }
 
 #[test]
