@@ -2,6 +2,8 @@
 //! the layer [`compressed`], which stores compressed values in any engine.
 
 mod backoff;
+#[cfg(feature = "codecs")]
+mod cache;
 pub mod compressed;
 pub(crate) mod delta;
 #[cfg(feature = "codecs")]
@@ -17,7 +19,7 @@ mod stream;
 pub use backoff::Backoff;
 pub(crate) use backoff::looks_random;
 #[cfg(not(feature = "codecs"))]
-pub(crate) use no_codecs::{frame, lz4};
+pub(crate) use no_codecs::{cache, frame, lz4};
 #[cfg(feature = "codecs")]
 pub use stream::{Packer, Unpacker};
 

@@ -233,6 +233,7 @@ fn check_duplicates<'a>(ops: &[RequestOp<'a>]) -> Result<Writes<'a>> {
             writes.deletes.join(branch.deletes);
         }
     }
+    writes.puts.reserve(ops.len());
     for op in ops {
         let RequestOp::Put(put) = op else { continue };
         if writes.puts.insert(put.key, None).is_some() || writes.deletes.contains(put.key) {

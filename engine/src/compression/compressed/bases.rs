@@ -16,17 +16,11 @@
 
 use std::borrow::Cow;
 use std::ops::Deref;
-
-use bytes::Bytes;
-use quick_cache::sync::{Cache, DefaultLifecycle};
-use quick_cache::{OptionsBuilder, Weighter};
-use rustc_hash::FxBuildHasher;
+use std::sync::Arc;
 
 use super::form::{self, Body, Packed};
 use super::{LIVE_TREE, Layer, OWN_TREE, corrupt};
 use crate::backend::{BackendError, Read, Result, TreeId};
-use crate::disk::recent_memory_bytes;
-use crate::tuning::{BASE_CACHE_MEMORY_DIVISOR, MAX_BASE_BYTES};
 
 /// The id of a base, or of a packed value that may become one. Ids start at 1.
 pub(super) type BaseId = u64;
@@ -36,11 +30,6 @@ pub(super) const NO_BASE: BaseId = 0;
 
 /// The first byte of the keys of bases.
 const PREFIX: u8 = 102;
-/// Minimum size of a shard of the base cache. Each shard has its own lock, and must have space for
-/// the longest base and some others.
-const SHARD_BYTES: usize = 2 * MAX_BASE_BYTES;
-/// The memory of a cached base besides its bytes.
-const CACHED_OVERHEAD_BYTES: u64 = 128;
 
 pub(super) fn key_of(id: BaseId) -> [u8; 9] {
     prefixed(PREFIX, id)
@@ -70,7 +59,7 @@ pub(super) fn missing(id: BaseId) -> BackendError {
 
 /// The plain bytes of a base.
 pub(super) enum Base<'r> {
-    Unpacked(Bytes),
+    Unpacked(Arc<Vec<u8>>),
     /// The page cache holds a plain base already, so it is not cached again.
     Stored(Cow<'r, [u8]>),
 }
@@ -149,75 +138,13 @@ impl Layer {
         (value.len() == packed.length).then_some(())
     }
 
-    fn unpack(&self, packed: &Packed<'_>, is_cached: bool) -> Option<Bytes> {
+    fn unpack(&self, packed: &Packed<'_>, is_cached: bool) -> Option<Arc<Vec<u8>>> {
         let mut value = Vec::new();
         packed.unpack(&mut value)?;
-        let value = Bytes::from(value);
+        let value = Arc::new(value);
         if is_cached {
-            self.cache.insert(packed.id, value.clone());
+            self.cache.insert(packed.id, Arc::clone(&value));
         }
         Some(value)
-    }
-}
-
-#[derive(Clone)]
-struct ByMemory;
-
-impl Weighter<BaseId, Bytes> for ByMemory {
-    fn weight(&self, _: &BaseId, base: &Bytes) -> u64 {
-        base.len() as u64 + CACHED_OVERHEAD_BYTES
-    }
-}
-
-/// The cache of recently used bases and packed values, decompressed.
-pub(super) struct BaseCache {
-    bases: Cache<BaseId, Bytes, ByMemory, FxBuildHasher>,
-    most_bytes: usize,
-}
-
-/// Returns the size of a cache of up to `most_bytes` under the present limit of memory.
-fn cache_bytes(most_bytes: usize) -> usize {
-    let share = recent_memory_bytes() / BASE_CACHE_MEMORY_DIVISOR;
-    (share as usize).clamp(SHARD_BYTES, most_bytes)
-}
-
-impl BaseCache {
-    pub(super) fn new(most_bytes: usize) -> Self {
-        let bytes = cache_bytes(most_bytes);
-        let options = OptionsBuilder::new()
-            .shards(1 << (bytes / SHARD_BYTES).ilog2())
-            .weight_capacity(bytes as u64)
-            .estimated_items_capacity(bytes / 4096)
-            .build()
-            .expect("both capacities are set");
-        let lifecycle = DefaultLifecycle::default();
-        Self {
-            bases: Cache::with_options(options, ByMemory, FxBuildHasher, lifecycle),
-            most_bytes,
-        }
-    }
-
-    pub(super) fn get(&self, id: BaseId) -> Option<Bytes> {
-        self.bases.get(&id)
-    }
-
-    pub(super) fn insert(&self, id: BaseId, base: Bytes) {
-        self.bases.insert(id, base);
-    }
-
-    pub(super) fn remove(&self, id: BaseId) {
-        self.bases.remove(&id);
-    }
-
-    pub(super) fn contains(&self, id: BaseId) -> bool {
-        self.bases.contains_key(&id)
-    }
-
-    /// Resizes the cache if the limit of memory has changed.
-    pub(super) fn follow_memory(&self) {
-        let bytes = cache_bytes(self.most_bytes) as u64;
-        if self.bases.capacity() != bytes {
-            self.bases.set_capacity(bytes);
-        }
     }
 }

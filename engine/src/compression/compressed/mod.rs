@@ -12,7 +12,7 @@
 //! | module | subject |
 //! |---|---|
 //! | `form` | the bytes of a stored value |
-//! | `bases` | the bytes of a base, and the cache |
+//! | `bases` | the bytes of a base |
 //! | `header` | the part of a stored value that stays in its leaf |
 //! | `sweep`, `ledger` | remove the bases that no value needs, and those of removed versions |
 //! | `store`, `read`, `write` | a store, a snapshot and a batch behind this layer |
@@ -57,12 +57,12 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use super::cache::BaseCache;
 use crate::backend::names::BTREE;
 use crate::backend::{
     Backend, BackendError, Bounds, DamageLog, Direction, MAX_TREES, Read, Result, Settings, Sums,
     TreeId,
 };
-use bases::BaseCache;
 use ledger::Ledger;
 pub use put::{Encoding, Put};
 pub(crate) use store::CompressedStore;

@@ -11,8 +11,7 @@
 //! parent. A copy is read only if its base is damaged.
 
 use std::ops::Bound::{Excluded, Included};
-
-use bytes::Bytes;
+use std::sync::Arc;
 
 use super::bases::{self, BaseId};
 use super::{Layer, OWN_TREE, corrupt, form};
@@ -100,7 +99,12 @@ fn split(loaded: &[u8]) -> (&[u8], u32) {
 }
 
 /// Returns a base, followed by its checksum.
-fn load(layer: &Layer, read: &(impl Read + ?Sized), id: BaseId, ancestors: u8) -> Result<Bytes> {
+fn load(
+    layer: &Layer,
+    read: &(impl Read + ?Sized),
+    id: BaseId,
+    ancestors: u8,
+) -> Result<Arc<Vec<u8>>> {
     if let Some(base) = layer.cache.get(id) {
         return Ok(base);
     }
@@ -115,7 +119,7 @@ fn load(layer: &Layer, read: &(impl Read + ?Sized), id: BaseId, ancestors: u8) -
             }
             _ => return Err(bases::invalid(id)),
         };
-        decode(rest, parent.as_deref()).ok_or_else(|| bases::invalid(id))
+        decode(rest, parent.as_ref().map(|it| &it[..])).ok_or_else(|| bases::invalid(id))
     };
     let base = match load_from(PREFIX) {
         Err(error) if error.is_damage() => {
@@ -129,7 +133,7 @@ fn load(layer: &Layer, read: &(impl Read + ?Sized), id: BaseId, ancestors: u8) -
 }
 
 /// Decodes a stored base from its length on. A delta from the parent is never longer than the base.
-fn decode(stored: &[u8], parent: Option<&[u8]>) -> Option<Bytes> {
+fn decode(stored: &[u8], parent: Option<&[u8]>) -> Option<Arc<Vec<u8>>> {
     let (length, rest) = form::split_length(stored)?;
     let (checksum, content) = rest.split_first_chunk()?;
     let mut base = Vec::with_capacity(length + checksum.len());
