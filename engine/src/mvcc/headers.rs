@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 
 use super::hash::{LONG_BYTES, MAX_SHORT_VALUE_BYTES};
 use super::record::{LogEntry, VersionRecord};
-use super::{LATEST, UNDO_LOG};
+use super::{LATEST, UNDO_LOG, long_keys};
 use crate::backend::{Header, Headers, TreeId, Version};
 
 /// The number of leading bytes that the B+tree keeps of each value of [`LONG_BYTES`] or more. It
@@ -33,7 +33,13 @@ fn record_in(tree: TreeId, entry: &[u8]) -> Option<VersionRecord<'_>> {
 }
 
 impl Headers for RecordHeaders {
-    fn header(&self, tree: TreeId, _key: &[u8], stored: &[u8]) -> Option<Header> {
+    fn header(&self, tree: TreeId, key: &[u8], stored: &[u8]) -> Option<Header> {
+        // An entry of the trie does not name its tree. Any other than a record is read whole anyway.
+        let tree = if long_keys::is_entry(tree, key) {
+            LATEST
+        } else {
+            tree
+        };
         let record = record_in(tree, stored)?;
         let fields_bytes = stored.len() - record.value.len();
         let bytes = match record.hash {

@@ -29,10 +29,10 @@ use varve_types::MAX_STORED_KEY_BYTES;
 
 use super::{DEAD, LATEST, LEASED};
 use crate::backend::{
-    BackendError, Bounds, Direction, Entry, KeySpan, Listed, MAX_TREES, Peek, PeekVisitor, Read,
-    Result, Sums, TreeId, Visitor, break_if, first_key, is_empty,
+    BackendError, Bounds, Direction, Entry, KeySpan, MAX_TREES, Peek, PeekVisitor, Read, Result,
+    Sums, TreeId, Visitor, break_if, first_key, is_empty,
 };
-use crate::layered::{LayeredBatch, LayeredStore, Put};
+use crate::layered::{LayeredBatch, LayeredStore, Put, keys_around, lost_spans};
 
 const TRIE: TreeId = TreeId(7);
 /// The prefix byte of the entries of a trie that stores keys too long for the storage engine. The prefixes 0,
@@ -40,6 +40,7 @@ const TRIE: TreeId = TreeId(7);
 const TAG: u8 = 2;
 const NODE_BYTES: usize = 9;
 const CHUNK_BYTES: usize = MAX_STORED_KEY_BYTES - NODE_BYTES - 1;
+const ALL_ENTRIES: Bounds<'_> = (Included(&[TAG]), Excluded(&[TAG + 1]));
 
 /// The highest node id of a trie whose end is damaged. No real node has it.
 const UNKNOWN_NODE: u64 = u64::MAX;
@@ -58,19 +59,22 @@ pub(super) fn is_damaged(read: &dyn Read) -> Result<bool> {
     Ok(LongKeys::new(read)?.last_node == Some(UNKNOWN_NODE))
 }
 
-/// Appends the long keys of `tree` whose names can be read to `keys`. Returns false if damage may hide others.
-pub(super) fn list(store: &LayeredStore, tree: TreeId, keys: &mut Vec<Vec<u8>>) -> Result<bool> {
-    let mut entries = Vec::new();
-    let mut lost = Vec::new();
-    store.list_keys(TRIE, &mut |listed| {
-        match listed {
-            Listed::Key(entry @ [TAG, ..]) => entries.push(entry.to_vec()),
-            Listed::Key(_) => {}
-            Listed::Lost(span) => lost.push(span.clone()),
-        }
-        ControlFlow::Continue(())
-    })?;
-    let stored = store.snapshot()?;
+/// Returns whether `key` of the engine's `tree` is an entry of the trie.
+#[inline]
+pub(super) fn is_entry(tree: TreeId, key: &[u8]) -> bool {
+    tree == TRIE && key.first() == Some(&TAG)
+}
+
+/// Appends the long keys of `tree` whose names can be read to `keys`. `stored` is the newest state of `store`,
+/// or its open batch. Returns false if damage may hide other keys. Reads of those fail.
+pub(super) fn list(
+    store: &LayeredStore,
+    stored: &dyn Read,
+    tree: TreeId,
+    keys: &mut Vec<Vec<u8>>,
+) -> Result<bool> {
+    let entries = keys_around(store, stored, TRIE, ALL_ENTRIES)?;
+    let lost = lost_spans(store, TRIE)?;
     let mut is_complete = true;
     // The beginning of the keys below each node. The link to a node comes before the node's entries.
     let mut beginnings = BTreeMap::from([(tree.index()? as u64, Vec::new())]);
@@ -87,6 +91,7 @@ pub(super) fn list(store: &LayeredStore, tree: TreeId, keys: &mut Vec<Vec<u8>>) 
         }
         match stored.get(TRIE, &entry) {
             Err(error) if error.is_damage() => is_complete = false,
+            Ok(None) => {} // the batch has removed the link
             link => drop(beginnings.insert(node_of(link?.as_deref(), node + 1)?, key)),
         }
     }
@@ -180,8 +185,7 @@ impl<S: Deref<Target: Read>> LongKeys<S> {
 
     /// Like [`Self::new`]. Scans leave out a damaged trie if it `is_vacant`.
     pub(super) fn unless(is_vacant: bool, stored: S) -> Result<Self> {
-        let all = (Included(&[TAG][..]), Excluded(&[TAG + 1][..]));
-        let last_node = match first_key(&*stored, TRIE, all, Direction::Backward) {
+        let last_node = match first_key(&*stored, TRIE, ALL_ENTRIES, Direction::Backward) {
             Err(error) if error.is_damage() => Some(UNKNOWN_NODE),
             last => (last?.map(|entry| node_of(entry.get(1..NODE_BYTES), 0))).transpose()?,
         };
@@ -441,6 +445,16 @@ impl LongKeys<LayeredBatch<'_>> {
         match put {
             Put::Encoded(_, keep) if is_long(key) || keep.is_some_and(|it| is_long(it.key)) => {
                 Ok(false)
+            }
+            // The engine moves the old value, also if it is damaged.
+            Put::Keeping(keep)
+                if is_long(key)
+                    && !is_long(keep.key)
+                    && let (node, rest) = self.descend(tree, key)?
+                    && rest.len() <= CHUNK_BYTES =>
+            {
+                self.stored
+                    .put_with(TRIE, &entry_of(node, rest), value, put)
             }
             Put::Keeping(keep) if is_long(key) || is_long(keep.key) => {
                 let kept = keep.value(self.get(tree, key)?);

@@ -43,6 +43,8 @@ pub(super) struct MvccState {
     /// Whether a large range [`super::deletion`] may be unfinished: logically done, but with per-key writes
     /// left to background work. It can differ between members.
     pub(super) has_pieces: bool,
+    /// Whether a key is [marked as lost](super::damage). It is not serialized with this struct.
+    pub(super) has_marks: bool,
     /// The limits on how much one command may read and return. They are not serialized with this struct.
     pub(super) limits: CommandLimits,
 }
@@ -58,6 +60,7 @@ impl Default for MvccState {
             pruned: Revision::default(),
             dating: Dating::default(),
             has_pieces: false,
+            has_marks: false,
             limits: CommandLimits::default(),
         }
     }
@@ -93,6 +96,7 @@ impl MvccState {
                 .ok_or_else(|| MvccError::damaged(META, PRUNED, "not a revision"))?;
         }
         state.dating = Dating::of(read)?;
+        state.has_marks = super::damage::has_marks(read)?;
         Ok(state)
     }
 

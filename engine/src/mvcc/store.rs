@@ -10,7 +10,7 @@ use varve_types::{
 };
 
 use super::check::MvccReport;
-use super::damage::{Guesses, is_trie_vacant};
+use super::damage::{Guesses, is_trie_vacant, report_marks};
 use super::deletion::{DeletionLimits, MaskedBatch, Survey};
 use super::entries::oldest_change;
 use super::entries::put_meta;
@@ -139,6 +139,7 @@ impl Store {
         let state = MvccState::load(&*StoredSnapshot::newest(&backend)?)?;
         let is_trie_vacant = is_trie_vacant(&backend, state)?;
         let view = view_of(&backend, state, is_trie_vacant)?;
+        report_marks(view.read(), backend.damage_log())?;
         Ok(Self {
             backend,
             state,

@@ -200,7 +200,10 @@ impl<'a> ApplyBatch<'a> {
             }
             let (command, values) = self.decode(opcode, body);
             let detour = self.failures.enter(self.commands);
+            let is_stuck = matches!(detour, Some(Detour::MarkOnly | Detour::Refuse));
             let command = match (command, &caller) {
+                // Even the permission may need lost data, and the command may have had it.
+                (command, _) if is_stuck && self.is_replayed => command,
                 _ if detour == Some(Detour::Refuse) && opcode != opcode::CALLER => {
                     Err(ApiError::StoreDamaged)
                 }

@@ -14,16 +14,17 @@
 //! that is a [guess](super::guesses).
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use varve_types::{
     Action, ApiError, Command, KeyRange, NodePut, PutRequest, RequestOp, TxnRequest,
 };
 
 use super::{Guesses, LOST, unless_damaged};
-use crate::backend::successor;
+use crate::backend::TreeId;
 use crate::layered::{LayeredStore, keys_around};
 use crate::mvcc::entries::{decode, has_metadata, peek};
-use crate::mvcc::error::Result;
+use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::keys::Revision;
 use crate::mvcc::reply::ReplyBudget;
 use crate::mvcc::store::{CommandResponse, Reply, WriteTxn};
@@ -38,7 +39,7 @@ pub enum Detour {
     Partly,
     /// Marks all keys that the command may write as lost.
     MarkOnly,
-    /// Changes nothing.
+    /// Changes nothing. A replay fails instead, because the command may have been acknowledged.
     Refuse,
 }
 
@@ -97,6 +98,10 @@ impl WriteTxn<'_> {
         detour: Detour,
         is_replayed: bool,
     ) -> Result<Reply> {
+        if is_replayed && detour == Detour::Refuse {
+            let what = "a write in the log needs lost data, even to mark its keys as lost";
+            return Err(MvccError::damaged(LATEST, b"", what));
+        }
         let ends_lease = matches!(command, Command::LeaseRevoke(_) | Command::LeaseExpire(_));
         if is_replayed || ends_lease {
             self.writer.batch.stored_mut().below().outdate_lost();
@@ -179,18 +184,44 @@ impl Way<'_, '_> {
         if let KeyRange::One(key) = range {
             return self.delete_key(key, action);
         }
-        let keys = keys_around(self.backend, &*self.writer.batch, LATEST, range.bounds())?;
+        let keys = self.readable_keys(LATEST, range)?;
         keys.iter().try_for_each(|key| self.delete_key(key, action))
+    }
+
+    /// Returns the keys of `range` in `tree`, except for those of damaged pages. May also return deleted ones.
+    fn readable_keys(&mut self, tree: TreeId, range: KeyRange<'_>) -> Result<Vec<Vec<u8>>> {
+        let stored = &**self.writer.batch.stored_mut().below();
+        let mut keys = keys_around(self.backend, stored, tree, range.bounds())?;
+        long_keys::list(self.backend, stored, tree, &mut keys)?;
+        keys.retain(|key| range.contains(key));
+        keys.sort_unstable();
+        Ok(keys)
+    }
+
+    /// Returns the readable keys of a lease.
+    fn keys_of_lease(&mut self, id: i64) -> Result<Vec<Vec<u8>>> {
+        let mut keys = Vec::new();
+        let scanned = lease::scan_keys(&*self.writer.batch, id, b"", &mut |key| {
+            keys.push(key.to_vec());
+            ControlFlow::Continue(())
+        });
+        if unless_damaged(scanned)?.is_some() {
+            return Ok(keys);
+        }
+        // The long entries of LEASED are not derived again, so only the records tell which keys have the lease.
+        keys.clear();
+        for key in self.readable_keys(LATEST, KeyRange::From(b""))? {
+            if lease_of(self.writer, &key)? == Some(id) {
+                keys.push(key);
+            }
+        }
+        Ok(keys)
     }
 
     fn delete_key(&mut self, key: &[u8], action: Action) -> Result<()> {
         if !self.is_certain || !is_readable(self.writer, key)? {
             return self.mark(key);
         }
-        self.remove(key, action)
-    }
-
-    fn remove(&mut self, key: &[u8], action: Action) -> Result<()> {
         let budget = &mut ReplyBudget::new(&self.writer.state, false, 0);
         let deleted = (self.writer).delete_range(KeyRange::One(key), action, false, budget);
         deleted.map(drop)
@@ -206,19 +237,18 @@ impl Way<'_, '_> {
 
     fn end_lease(&mut self, id: i64) -> Result<()> {
         let is_own = unless_damaged(lease::belongs_to_key(&*self.writer.batch, id))?;
-        let mut from = Vec::new();
-        while let Some(key) = lease::key_from(&*self.writer.batch, id, &from)? {
-            self.delete_key(&key, Action::Expire)?;
+        let keys = self.keys_of_lease(id)?;
+        for key in &keys {
+            self.delete_key(key, Action::Expire)?;
             if is_own == Some(true) && key.ends_with(b"/") {
-                let end = KeyRange::prefix_end(&key);
-                self.delete(KeyRange::Between(&key, &end), Action::Silent)?;
+                let end = KeyRange::prefix_end(key);
+                self.delete(KeyRange::Between(key, &end), Action::Silent)?;
             }
-            from = successor(&key);
         }
         if unless_damaged(lease::is_stored(&*self.writer.batch, id))? == Some(true) {
             self.writer.set_lease(id, None)?;
         }
-        if self.is_replayed && (!from.is_empty() || self.guesses.leases.contains(&id)) {
+        if self.is_replayed && (!keys.is_empty() || self.guesses.leases.contains(&id)) {
             self.take_revision()?;
         }
         Ok(())
@@ -240,11 +270,7 @@ impl Way<'_, '_> {
         // The hash, the sizes and the leases then do without the key, so a later write can replace the mark.
         if let Some(lease) = lease_of(self.writer, key)? {
             self.guesses.leases.insert(lease);
-            if is_removable(self.writer, key)? {
-                self.remove(key, Action::Silent)?;
-            } else {
-                self.writer.discount(key)?;
-            }
+            self.writer.discount(key)?;
         }
         self.guesses.has_marks = true;
         self.writer.put_mark(key)?;
@@ -275,11 +301,6 @@ fn lease_of(writer: &BatchWriter<'_>, key: &[u8]) -> Result<Option<i64>> {
 
 fn is_readable(writer: &BatchWriter<'_>, key: &[u8]) -> Result<bool> {
     Ok(lease_of(writer, key)?.is_some())
-}
-
-/// Returns false for a long key with a damaged value, which its change in UNDO_LOG would have to copy.
-fn is_removable(writer: &BatchWriter<'_>, key: &[u8]) -> Result<bool> {
-    Ok(!long_keys::is_long(key) || unless_damaged(writer.batch.get(LATEST, key))?.is_some())
 }
 
 /// Returns whether `put` was valid. The keys of a lease prove that it exists, if its own entry is lost.

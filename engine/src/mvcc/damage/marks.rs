@@ -4,22 +4,24 @@
 //! key, so that a count need not search its range.
 //!
 //! A key that is written again begins a new life. Its change is a lost entry, so that no read of an older
-//! revision takes the key for absent.
+//! revision takes the key for absent. A deletion first writes the key in that way.
 
 use std::ops::Bound;
 
 use varve_types::{KeyRange, KeyValue, PutRequest};
 
 use super::{LOST, check_not_lost};
-use crate::backend::{Direction, Read, break_if};
+use crate::backend::{DamageLog, Direction, Read, break_if, first_key};
+use crate::mvcc::deletion::Survey;
 use crate::mvcc::entries::{decode, has_metadata, peek, put_meta, scan};
-use crate::mvcc::error::Result;
+use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::hash::{known_hash, value_hash};
 use crate::mvcc::keys::MARKED;
+use crate::mvcc::record::NewVersion;
 use crate::mvcc::reply::ReplyBudget;
 use crate::mvcc::usage::entry_bytes;
 use crate::mvcc::write::{BatchWriter, Special};
-use crate::mvcc::{LATEST, META, UNDO_LOG};
+use crate::mvcc::{DEAD, LATEST, META, UNDO_LOG};
 
 /// The name of a mark's record has at most this many bytes of its key.
 const NAMED_BYTES: usize = 256;
@@ -39,13 +41,37 @@ fn name_of(key: &[u8]) -> Vec<u8> {
 
 /// Fails if a key of `range` is marked.
 pub(in crate::mvcc) fn check_unmarked(read: &dyn Read, range: KeyRange<'_>) -> Result<()> {
+    each_marked(read, range, &mut |key| check_not_lost(LATEST, key, LOST))
+}
+
+/// Returns whether any key is marked.
+pub(in crate::mvcc) fn has_marks(read: &dyn Read) -> Result<bool> {
+    let end = KeyRange::prefix_end(MARKED);
+    let bounds = (Bound::Included(MARKED), Bound::Excluded(&end[..]));
+    Ok(first_key(read, META, bounds, Direction::Forward)?.is_some())
+}
+
+/// Reports the marked keys as damage. No page shows them, so a start would forget them otherwise.
+pub(in crate::mvcc) fn report_marks(read: &dyn Read, log: &DamageLog) -> Result<()> {
+    each_marked(read, KeyRange::From(b""), &mut |key| {
+        let key = key.escape_ascii();
+        log.note_unplaced(&format!("key \"{key}\" is lost: put or delete it"));
+        Ok(())
+    })
+}
+
+fn each_marked(
+    read: &dyn Read,
+    range: KeyRange<'_>,
+    visit: &mut dyn FnMut(&[u8]) -> Result<()>,
+) -> Result<()> {
     let (KeyRange::One(first) | KeyRange::From(first) | KeyRange::Between(first, _)) = range;
     let start = beginning_of_name(first);
     let end = KeyRange::prefix_end(MARKED);
     let bounds = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
     scan(read, META, bounds, Direction::Forward, &mut |name, key| {
         if range.contains(key) {
-            check_not_lost(LATEST, key, LOST)?;
+            visit(key)?;
         }
         // Keys with the same beginning are in no order. Any other key lies beyond the range.
         Ok(break_if(key.len() <= NAMED_BYTES && *name != start))
@@ -55,6 +81,7 @@ pub(in crate::mvcc) fn check_unmarked(read: &dyn Read, range: KeyRange<'_>) -> R
 impl BatchWriter<'_> {
     /// Replaces the record of `key` by a mark.
     pub(super) fn put_mark(&mut self, key: &[u8]) -> Result<()> {
+        self.state.has_marks = true;
         self.batch.put(LATEST, key, LOST)?;
         put_meta(self.batch.stored_mut(), &name_of(key), key)
     }
@@ -89,12 +116,47 @@ impl BatchWriter<'_> {
         special: Special<'_>,
         budget: &mut ReplyBudget,
     ) -> Result<Option<KeyValue>> {
-        let change = self.next_revision().log_key();
+        let revision = self.next_revision();
         self.batch.delete(LATEST, put.key)?;
         self.batch.delete(META, &name_of(put.key))?;
+        self.state.has_marks = has_marks(&*self.batch)?;
+        // Without a predecessor, the new version would claim that the key never existed before.
+        if self.batch.peek(DEAD, put.key)?.is_none() {
+            let tombstone = NewVersion {
+                modified: revision.previous(),
+                live: None,
+            };
+            let mut record = Vec::new();
+            let encoded = tombstone.encode(None, &mut record);
+            encoded.ok_or_else(|| MvccError::damaged(DEAD, put.key, "invalid anchors"))?;
+            self.batch.put(DEAD, put.key, &record)?;
+        }
         self.write_version(put, special, budget)?;
-        self.batch.put(UNDO_LOG, &change, LOST)?;
+        self.batch.put(UNDO_LOG, &revision.log_key(), LOST)?;
         Ok(None)
+    }
+
+    /// Replaces the marks in `range` by empty values, which the caller deletes in the same revision.
+    #[cold]
+    pub(in crate::mvcc) fn revive_marked(&mut self, range: KeyRange<'_>) -> Result<()> {
+        if self.keeps_marks {
+            return check_unmarked(&*self.batch, range);
+        }
+        let mut keys = Vec::new();
+        each_marked(&*self.batch, range, &mut |key| {
+            keys.push(key.to_vec());
+            Ok(())
+        })?;
+        for key in &keys {
+            self.survey = Survey::default();
+            let main = self.next_revision().main;
+            if let Some(collector) = &mut self.collector {
+                collector.skip(main);
+            }
+            let budget = &mut ReplyBudget::new(&self.state, false, 0);
+            self.replace_mark(&PutRequest::new(key, b""), Special::default(), budget)?;
+        }
+        Ok(())
     }
 }
 

@@ -35,7 +35,7 @@ use crate::layered::LayeredStore;
 
 pub use self::detour::{Detour, Failures};
 pub(super) use self::guesses::Guesses;
-pub(super) use self::marks::check_unmarked;
+pub(super) use self::marks::{check_unmarked, has_marks, report_marks};
 
 /// The value of an entry of LATEST or UNDO_LOG whose content is unknown. It decodes as neither a
 /// record nor a change.

@@ -100,7 +100,8 @@ impl Store {
             }
             ControlFlow::Continue(())
         })?;
-        if !self.is_trie_vacant && !long_keys::list(self.backend(), LATEST, &mut names)? {
+        let stored = self.backend().snapshot()?;
+        if !self.is_trie_vacant && !long_keys::list(self.backend(), &*stored, LATEST, &mut names)? {
             losses.push(Loss::LongKeys);
         }
         let view = self.view();

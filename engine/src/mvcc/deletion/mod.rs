@@ -45,7 +45,9 @@ use varve_types::{Action, DeleteRangeResponse, KeyRange};
 
 use self::one_key::Deletion;
 use self::piece::Piece;
-use super::entries::{complete_if_intact, decode, has_metadata, peek_scan, scan, whole_unless};
+use super::entries::{
+    complete_if_intact, decode, has_metadata, peek_range, peek_scan, scan, whole_unless,
+};
 use super::error::{MvccError, Result};
 use super::events::event_of;
 use super::record::{ChangeKind, VersionRecord};
@@ -84,6 +86,9 @@ impl BatchWriter<'_> {
         budget: &mut ReplyBudget,
     ) -> Result<DeleteRangeResponse> {
         self.counts.deletions += 1;
+        if self.state.has_marks && !prev_kv {
+            self.revive_marked(range)?;
+        }
         let prev_kv = prev_kv && budget.wanted;
         let first_sub = self.changes;
         let mut prev_kvs = Vec::new();
@@ -153,12 +158,24 @@ impl BatchWriter<'_> {
         let limits = self.limits;
         let read = &*self.batch;
         let forward = Direction::Forward;
+        // A scan would also visit the key's neighbours, which may be damaged.
+        let only_key = match bounds {
+            (Bound::Included(first), Bound::Included(last)) if first == last => Some(first),
+            _ => None,
+        };
         if wants_values {
             buffer.clear();
-            let scanned = scan(read, LATEST, bounds, forward, &mut |key, record| {
-                buffer.push(key, &Peek::whole(record));
-                Ok(break_if(limits.is_full(buffer)))
-            });
+            let scanned = match only_key {
+                Some(key) => (read.get(LATEST, key).map_err(MvccError::from)).map(|found| {
+                    if let Some(record) = found {
+                        buffer.push(key, &Peek::whole(record));
+                    }
+                }),
+                None => scan(read, LATEST, bounds, forward, &mut |key, record| {
+                    buffer.push(key, &Peek::whole(record));
+                    Ok(break_if(limits.is_full(buffer)))
+                }),
+            };
             match scanned {
                 Err(MvccError::Backend(error)) if error.is_damage() && may_do_without => {}
                 scanned => return scanned.map(|()| true),
@@ -166,12 +183,16 @@ impl BatchWriter<'_> {
         }
         buffer.clear();
         let mut is_intact = true;
-        peek_scan(read, LATEST, bounds, forward, &mut |key, found| {
+        let mut visit = |key: &[u8], found: Peek<'_>| {
             let mut found = whole_unless(read, LATEST, key, found, has_metadata)?;
             is_intact &= !wants_values || complete_if_intact(read, key, &mut found)?;
             buffer.push(key, &found);
             Ok(break_if(limits.is_full(buffer)))
-        })?;
+        };
+        match only_key {
+            Some(key) => peek_range(read, KeyRange::One(key), &mut visit)?,
+            None => peek_scan(read, LATEST, bounds, forward, &mut visit)?,
+        }
         Ok(is_intact)
     }
 

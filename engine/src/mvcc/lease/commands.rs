@@ -68,7 +68,11 @@ impl BatchWriter<'_> {
         if from == 0 {
             return Ok(());
         }
-        self.batch.delete(LEASED, &leased_key(from, key))?;
+        let entry = leased_key(from, key);
+        let is_lost = || (self.batch.peek(LEASED, &entry)).is_err_and(|error| error.is_damage());
+        if !(self.passes_lost_leases && is_lost()) {
+            self.batch.delete(LEASED, &entry)?;
+        }
         self.state.usage.remove_live(leased_bytes(key.len()));
         let is_own = match belongs_to_key(&*self.batch, from) {
             Err(error) if error.is_damage() && self.passes_lost_leases => false,

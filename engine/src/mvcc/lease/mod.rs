@@ -108,7 +108,7 @@ pub(super) fn split_entry(entry: &[u8]) -> Result<(i64, &[u8])> {
 }
 
 /// Calls `visit` for the keys of a lease from `from` on in order, until it returns `Break`.
-fn scan_keys(
+pub(super) fn scan_keys(
     read: &dyn Read,
     id: i64,
     from: &[u8],

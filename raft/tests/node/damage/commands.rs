@@ -1,14 +1,12 @@
 //! Single commands of a sole member that meet a damaged leaf of keys.
 
-use varve_engine::conformance::Random;
-use varve_engine::mvcc::SnapshotSource;
 use varve_types::{
     ApiError, Command, Compare, CompareTarget, DeleteRangeRequest, KeyRange, LeaseGrantRequest,
     LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
 use super::stores::{Damaged, Kind, Open};
-use super::{copy_of, key, pages};
+use super::{copy_of, key, pages, random_bytes};
 use crate::common::{TIMEOUT, command, propose};
 
 const LAST: usize = 999;
@@ -22,13 +20,6 @@ fn member(dir: &std::path::Path) -> (Open, u64) {
     store.checkpoint();
     let file = Kind::Member.store_file(dir);
     (store, pages::first_leaf(&file, 1))
-}
-
-/// Makes a checkpoint, after which the log releases no segment while the test copies it.
-fn reopened(store: Open, kind: Kind, dir: &std::path::Path) -> Open {
-    store.checkpoint();
-    store.close();
-    kind.open(dir)
 }
 
 fn put<'a>(key: &'a [u8]) -> RequestOp<'a> {
@@ -144,7 +135,7 @@ fn a_replayed_write_is_not_dropped_because_a_guessed_revision_has_moved_its_cond
         for number in 0..=LAST {
             store.apply(&command(&key(number), b"old")).unwrap();
         }
-        let store = reopened(store, kind, dir.path());
+        let store = store.reopened(kind, dir.path());
         let leaf = pages::first_leaf(&kind.store_file(dir.path()), 1);
         let keys = [0, 700, 800].map(key);
         let has = |key, revision| vec![Compare::equal(key, CompareTarget::Mod(revision))];
@@ -193,7 +184,7 @@ fn no_replayed_write_after_that_of_a_lost_key_is_dropped_silently() {
             ttl: 600,
         };
         store.apply(&Command::LeaseGrant(grant)).unwrap();
-        let store = reopened(store, kind, dir.path());
+        let store = store.reopened(kind, dir.path());
         let leaf = pages::first_leaf(&kind.store_file(dir.path()), 1);
         let has = |key, target| vec![Compare::equal(key, target)];
         for command in [
@@ -225,15 +216,11 @@ fn a_snapshot_fails_until_lost_history_is_compacted() {
         pages::zero(&file, *leaf);
     }
     let store = Kind::Member.open(dir.path());
-    let has_snapshot = || {
-        let mut source = SnapshotSource::new(store.view().unwrap());
-        std::iter::from_fn(|| source.next_chunk(1 << 20).transpose()).all(|chunk| chunk.is_ok())
-    };
     store.apply(&command(&key(0), b"new")).unwrap();
-    assert!(!has_snapshot());
+    assert!(!store.has_snapshot());
     assert!(store.view().unwrap().hash_at(500).is_err());
     store.compact();
-    assert!(has_snapshot());
+    assert!(store.has_snapshot());
     store.close();
     assert!(Kind::Member.open(dir.path()).is_intact());
 }
@@ -278,9 +265,7 @@ fn a_rescue_copies_the_long_keys_beside_a_damaged_leaf_of_them() {
 
 #[test]
 fn a_replayed_condition_on_a_damaged_value_does_not_leave_the_former_fields_of_its_key() {
-    let mut value = vec![0; 3000];
-    let mut random = Random::new(1);
-    value.fill_with(|| random.below(256) as u8);
+    let value = random_bytes(1, 3000);
     for key in [&b"lock"[..], &[b'l'; 2100]] {
         let dir = tempfile::tempdir().unwrap();
         let store = Kind::Member.open(dir.path());
@@ -289,16 +274,12 @@ fn a_replayed_condition_on_a_damaged_value_does_not_leave_the_former_fields_of_i
         let mut leased = PutRequest::new(key, &value);
         leased.lease = 7;
         store.apply(&Command::Put(leased)).unwrap();
-        let store = reopened(store, Kind::Member, dir.path());
+        let store = store.reopened(Kind::Member, dir.path());
         let is_unchanged = Compare::equal(key, CompareTarget::Value(&value));
         let replace = txn(vec![is_unchanged], vec![put(key)]);
         store.apply(&replace).unwrap();
         let crashed = copy_of(dir.path());
-        let file = Kind::Member.store_file(crashed.path());
-        let mut bytes = std::fs::read(&file).unwrap();
-        let found = bytes.windows(32).position(|it| *it == value[1500..1532]);
-        bytes[found.unwrap()] ^= 1;
-        std::fs::write(&file, bytes).unwrap();
+        pages::flip_within(&Kind::Member.store_file(crashed.path()), &value);
 
         let store = Kind::Member.open(crashed.path());
         let view = store.view().unwrap();
@@ -319,4 +300,71 @@ fn a_replayed_condition_on_a_damaged_value_does_not_leave_the_former_fields_of_i
         store.compact();
         store.view().unwrap().check().unwrap();
     }
+}
+
+/// Returns a directory whose replay marks the key `marked` as lost. That key existed at revision 3.
+fn with_mark(kind: Kind) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let store = kind.open(dir.path());
+    let value = random_bytes(1, 3000);
+    store.apply(&command(b"condition", &value)).unwrap();
+    store.apply(&command(b"marked", b"old")).unwrap();
+    let store = store.reopened(kind, dir.path());
+    let is_unchanged = Compare::equal(b"condition", CompareTarget::Value(&value));
+    (store.apply(&txn(vec![is_unchanged], vec![put(b"marked")]))).unwrap();
+    let killed = copy_of(dir.path());
+    pages::flip_within(&kind.store_file(killed.path()), &value);
+    killed
+}
+
+#[test]
+fn after_a_put_or_deletion_of_a_lost_key_no_older_revision_takes_it_for_absent() {
+    let prefix = DeleteRangeRequest {
+        range_end: b"n",
+        ..DeleteRangeRequest::key(b"m")
+    };
+    for kind in [Kind::Member, Kind::Db] {
+        for (write, value) in [
+            (command(b"marked", b"again"), Some(b"again".to_vec())),
+            (
+                Command::DeleteRange(DeleteRangeRequest::key(b"marked")),
+                None,
+            ),
+            (Command::DeleteRange(prefix), None),
+        ] {
+            let dir = with_mark(kind);
+            let store = kind.open(dir.path());
+            assert_eq!(store.get(b"marked"), Err(Damaged));
+            store.apply(&write).unwrap();
+            assert_eq!(store.get(b"marked"), Ok(value));
+            let view = store.view().unwrap();
+            for (revision, keys_only) in [(3, false), (3, true), (4, false), (4, true)] {
+                let mut request = RangeRequest::new(b"m", b"n");
+                request.revision = revision;
+                request.keys_only = keys_only;
+                assert!(view.range(&request).unwrap_err().is_damage());
+            }
+            drop(view);
+            store.apply(&command(b"condition", b"")).unwrap();
+            store.apply(&command(b"other", b"")).unwrap();
+            store.compact();
+            assert!(store.has_snapshot());
+            store.view().unwrap().check().unwrap();
+        }
+    }
+}
+
+#[test]
+fn each_start_reports_a_lost_key_as_damage() {
+    let dir = with_mark(Kind::Member);
+    let store = Kind::Member.open(dir.path());
+    store.apply(&command(b"condition", b"")).unwrap();
+    store.apply(&command(b"other", b"")).unwrap();
+    store.compact();
+    store.vacuum();
+    let Open::Member(node) = store.reopened(Kind::Member, dir.path()) else {
+        unreachable!()
+    };
+    let damage = node.handle().backend().damage();
+    assert!(damage.first.unwrap().contains("\"marked\" is lost"));
 }

@@ -4,6 +4,7 @@
 //! `VARVE_DAMAGE_TRIALS` sets the number of trials for each store, and `VARVE_SEED` repeats one.
 
 mod commands;
+mod long_keys;
 mod pages;
 mod stores;
 
@@ -40,6 +41,11 @@ type Model = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 fn key(number: usize) -> Vec<u8> {
     format!("key/{number:05}").into_bytes()
+}
+
+fn random_bytes(seed: u64, length: usize) -> Vec<u8> {
+    let mut random = Random::new(seed);
+    (0..length).map(|_| random.below(256) as u8).collect()
 }
 
 fn lease_of(number: usize) -> i64 {

@@ -69,6 +69,19 @@ pub(super) fn flip(path: &Path, page: u64, bit: usize) {
         .unwrap();
 }
 
+/// Flips a bit near the end of each stored copy of `value`.
+pub(super) fn flip_within(path: &Path, value: &[u8]) {
+    let end = &value[value.len() - 32..];
+    let mut bytes = std::fs::read(path).unwrap();
+    let mut copies = 0;
+    while let Some(at) = bytes.windows(end.len()).position(|it| it == end) {
+        bytes[at] ^= 1;
+        copies += 1;
+    }
+    assert!(copies > 0);
+    std::fs::write(path, bytes).unwrap();
+}
+
 pub(super) fn zero(path: &Path, page: u64) {
     let file = File::options().write(true).open(path).unwrap();
     file.write_all_at(&[0; PAGE_BYTES], page * PAGE).unwrap();

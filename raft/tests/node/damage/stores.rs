@@ -10,7 +10,7 @@ use varve_engine::disk::Disk;
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::engines::registry::open_store;
-use varve_engine::mvcc::{Store, View};
+use varve_engine::mvcc::{SnapshotSource, Store, View};
 use varve_raft::{Config, InitialCluster, NoTransport, Node, recover_stopped};
 use varve_types::{ApiError, Command, CompactionRequest};
 
@@ -239,6 +239,19 @@ impl Open {
             Self::Db(db) => db.check().is_ok(),
             Self::Kv(kv) => kv.check().is_ok(),
         }
+    }
+
+    /// Returns whether a snapshot can be read to its end.
+    pub(super) fn has_snapshot(&self) -> bool {
+        let mut source = SnapshotSource::new(self.view().unwrap());
+        std::iter::from_fn(|| source.next_chunk(1 << 20).transpose()).all(|chunk| chunk.is_ok())
+    }
+
+    /// Makes a checkpoint, after which the log releases no segment while the test copies it.
+    pub(super) fn reopened(self, kind: Kind, dir: &Path) -> Self {
+        self.checkpoint();
+        self.close();
+        kind.open(dir)
     }
 
     pub(super) fn close(self) {

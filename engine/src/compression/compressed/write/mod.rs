@@ -217,6 +217,11 @@ impl<'b> CompressedBatch<'b> {
             && u16::try_from(keep.head.len()).is_ok()
     }
 
+    /// Returns whether the values of `from` are never encoded, and one is still plain after the head of `keep`.
+    fn stays_plain(&self, from: TreeId, keep: &Keep<'_>) -> bool {
+        self.store.codec().skips(from) && !keep.head.is_empty() && !form::is_encoded(keep.head)
+    }
+
     fn may_have_delta(&self, tree: TreeId) -> bool {
         self.ledger.is_some_and(|it| it.base_bytes() > 0) && !self.store.codec().skips(tree)
     }
@@ -303,6 +308,9 @@ impl<'b> CompressedBatch<'b> {
             }
             Put::Plain | Put::Placed(Placement::Apart) => {
                 self.replace(tree, key, value, None, None)
+            }
+            Put::Keeping(keep) if self.stays_plain(tree, &keep) => {
+                put.make(self.engine(), tree, key, value)
             }
             Put::Keeping(keep) if !self.can_move(tree, &keep) => {
                 let kept = keep.value(self.get(tree, key)?);
