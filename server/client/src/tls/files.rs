@@ -250,6 +250,12 @@ impl<T> ReloadCell<T> {
         Arc::clone(&value)
     }
 
+    /// Returns the value of [`ReloadCell::get`], unless that would look at the files.
+    pub fn get_if_recent(&self) -> Option<Arc<T>> {
+        let is_recent = self.seen.try_lock()?.checked.elapsed() < TLS_FILE_POLL_INTERVAL;
+        is_recent.then(|| Arc::clone(&self.value.read()))
+    }
+
     fn reload(&self, failure: &mut Option<String>) {
         match (self.load)() {
             Ok(value) => {

@@ -7,8 +7,12 @@ use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::server::{NoServerSessionStorage, ResolvesServerCert};
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::rustls::crypto::CryptoProvider;
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
+use tokio_rustls::rustls::server::{
+    ClientHello, NoClientAuth, NoServerSessionStorage, ResolvesServerCert,
+};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{CertificateError, Error, ServerConfig};
 use varve_client::tls::files::{ReloadCell, certificates};
@@ -38,7 +42,7 @@ const ALERT: &[u8] = &[21, 3, 3, 0, 2, 2, 10];
 
 /// Performs the TLS handshakes of a port. It reloads the certificate files when they change.
 pub(crate) struct Acceptor {
-    config: ReloadCell<(ServerConfig, Expiry)>,
+    config: ReloadCell<(Configs, Expiry)>,
     /// Whether the common name of a client's certificate is taken as its user name.
     names_users: bool,
     /// The name of the flag that sets this port's trusted CAs, for error messages.
@@ -46,6 +50,25 @@ pub(crate) struct Acceptor {
     /// Rate limits of the log lines for missing certificates, unsuitable ones and other failures. So a
     /// frequent failure does not hide the others.
     log_limits: [LogLimit; 3],
+}
+
+/// A configuration for each group of key exchange, which allows only that group.
+///
+/// rustls would choose the strongest group that a client offers. Most clients offer P-384 too, but send no key for
+/// it, so each handshake would take a second round trip and several times the CPU time.
+struct Configs(Vec<ServerConfig>);
+
+impl Configs {
+    /// Returns the configuration for the first group of a client that the node supports. Without such a
+    /// group, any configuration refuses the client.
+    fn for_client(&self, hello: &ClientHello<'_>) -> &ServerConfig {
+        let with_group = |name| {
+            let mut configs = self.0.iter();
+            configs.find(|it| it.crypto_provider().kx_groups[0].name() == name)
+        };
+        let mut offered = hello.named_groups().unwrap_or_default().iter().copied();
+        offered.find_map(with_group).unwrap_or(&self.0[0])
+    }
 }
 
 impl Acceptor {
@@ -80,7 +103,7 @@ impl Acceptor {
         }
         let paths = settings.files.paths();
         let names_users = settings.client_cert_auth;
-        let load = move || server_config(&settings, &policy, own.clone());
+        let load = move || server_configs(&settings, &policy, own.clone());
         Ok(Arc::new(Self {
             config: ReloadCell::new(paths, load)?,
             names_users,
@@ -149,6 +172,16 @@ impl Acceptor {
         }
     }
 
+    /// Returns the configurations for the next handshake.
+    async fn configs(self: &Arc<Self>) -> io::Result<Arc<(Configs, Expiry)>> {
+        if let Some(loaded) = self.config.get_if_recent() {
+            return Ok(loaded);
+        }
+        let here = Arc::clone(self);
+        // Reload on a blocking thread, because the certificate files may be on a disk that hangs.
+        Ok(tokio::task::spawn_blocking(move || here.config.get()).await?)
+    }
+
     /// Performs the handshake. If the connection is rejected, the error comes with its socket.
     pub(super) async fn handshake(
         self: &Arc<Self>,
@@ -164,14 +197,18 @@ impl Acceptor {
             let why = "it sent plain text to an https:// port";
             return Err((io::Error::other(why), socket));
         }
-        let here = Arc::clone(self);
-        // Reload on a blocking thread, because the certificate files may be on a disk that hangs.
-        let mut config = match tokio::task::spawn_blocking(move || here.config.get()).await {
-            Ok(loaded) => loaded.0.clone(),
-            Err(error) => return Err((io::Error::other(error), socket)),
+        let loaded = match self.configs().await {
+            Ok(loaded) => loaded,
+            Err(error) => return Err((error, socket)),
         };
+        let mut greeting = LazyConfigAcceptor::new(Default::default(), socket);
+        let start = match (&mut greeting).await {
+            Ok(start) => start,
+            Err(error) => return Err((error, greeting.take_io().expect("kept after an error"))),
+        };
+        let mut config = loaded.0.for_client(&start.client_hello()).clone();
         config.alpn_protocols = protocols.iter().map(|name| (*name).into()).collect();
-        let accepting = TlsAcceptor::from(Arc::new(config)).accept_with(socket, |session| {
+        let accepting = start.into_stream_with(Arc::new(config), |session| {
             session.set_buffer_limit(Some(BUFFER_BYTES));
         });
         let stream = accepting.into_fallible().await?;
@@ -190,11 +227,11 @@ pub(crate) async fn linger(mut socket: Stream) {
     let _ = timeout(TLS_LINGER_TIMEOUT, reading).await;
 }
 
-fn server_config(
+fn server_configs(
     settings: &PortTls,
     policy: &TlsPolicy,
     self_signed: Option<Arc<SelfSigned>>,
-) -> Result<(ServerConfig, Expiry), TlsError> {
+) -> Result<(Configs, Expiry), TlsError> {
     let provider = policy.provider();
     // The chain stays empty for a self-signed certificate, which renews itself and needs no expiry
     // monitoring.
@@ -207,25 +244,35 @@ fn server_config(
         chain.clone_from(&own.cert);
         Arc::new(SingleCertAndKey::from(own))
     };
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(policy.versions())?;
-    let builder = if settings.files.ca.is_some() {
+    let verifier: Arc<dyn ClientCertVerifier> = if settings.files.ca.is_some() {
         let trust = Trust::read(&settings.files, &provider)?;
-        builder.with_client_cert_verifier(Arc::new(ClientVerifier {
+        Arc::new(ClientVerifier {
             subjects: trust.subjects(),
             trust,
             algorithms: provider.signature_verification_algorithms,
             names: AllowedNames::new(settings),
-        }))
+        })
     } else {
-        builder.with_no_client_auth()
+        Arc::new(NoClientAuth)
     };
-    let mut config = builder.with_cert_resolver(own);
-    // A resumed session would skip the check of the client's certificate, which may have expired.
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
+    let mut configs = Vec::new();
+    for group in &provider.kx_groups {
+        let provider = CryptoProvider {
+            kx_groups: vec![*group],
+            ..CryptoProvider::clone(&provider)
+        };
+        let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
+            .with_protocol_versions(policy.versions())?
+            .with_client_cert_verifier(Arc::clone(&verifier))
+            .with_cert_resolver(Arc::clone(&own));
+        // A resumed session would skip the check of the client's certificate, which may have expired.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        configs.push(config);
+    }
     let authorities = settings.files.ca.as_deref().map(certificates).transpose()?;
-    Ok((config, Expiry::of(&chain, &authorities.unwrap_or_default())))
+    let expiry = Expiry::of(&chain, &authorities.unwrap_or_default());
+    Ok((Configs(configs), expiry))
 }
 
 /// Opens a new connection of a port, with a TLS handshake if the port has `tls`. Offers `protocols`

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
-use varve_client::tls::{ClientTls, Connector};
+use tokio_rustls::rustls::{HandshakeKind, NamedGroup};
+use varve_client::tls::{ClientTls, Connector, Stream};
 
 use super::{Acceptor, open};
 use crate::config::{Config, Invocation, Port, load};
@@ -189,4 +190,38 @@ async fn a_trusted_client_certificate_is_refused_if_it_names_no_allowed_host() {
         };
         assert_eq!(admits(&config, port, &client).await, is_admitted);
     }
+}
+
+#[tokio::test]
+async fn a_client_that_offers_several_groups_gets_its_first_without_a_second_round_trip() {
+    let case = Case {
+        port: Port::Client,
+        urls: &[TLS],
+        certificate: "cert-file",
+        has_ca: false,
+        restriction: "",
+    };
+    let Ok(Invocation::Run(config)) = load(&case.arguments(), std::iter::empty()) else {
+        panic!("{case:?}");
+    };
+    let acceptor = Acceptor::new(&config, case.port).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = TcpStream::connect(listener.local_addr().unwrap()).await;
+    let anyone = ClientTls {
+        skip_verify: true,
+        ..ClientTls::default()
+    };
+    let client = Connector::new(anyone).unwrap();
+    let (accepted, _) = listener.accept().await.unwrap();
+    let handshakes = tokio::join!(
+        client.connect("127.0.0.1", socket.unwrap()),
+        acceptor.handshake(accepted, &[]),
+    );
+    let (Ok(Stream::Tls(stream)), Ok(_)) = handshakes else {
+        panic!("no handshake");
+    };
+    let session = stream.get_ref().1;
+    let group = session.negotiated_key_exchange_group().unwrap();
+    assert_eq!(group.name(), NamedGroup::X25519);
+    assert_eq!(session.handshake_kind(), Some(HandshakeKind::Full));
 }
