@@ -14,11 +14,16 @@ pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {
 }
 
 /// Takes an integer off the front of `input`. Returns `None` if there is no valid one.
-#[inline]
+#[inline(always)]
 pub(crate) fn take(input: &mut &[u8]) -> Option<u64> {
     let (value, rest) = match *input {
         [low @ ..0x80, rest @ ..] => (u64::from(*low), rest),
         [low, high @ ..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
+        // Most revisions have three bytes.
+        [low, middle, high @ ..0x80, rest @ ..] => {
+            let lower = u64::from(low & 0x7f) | u64::from(middle & 0x7f) << 7;
+            (lower | u64::from(*high) << 14, rest)
+        }
         _ => return take_long(input),
     };
     *input = rest;

@@ -1,6 +1,7 @@
 //! Compresses one value into a zstd frame of its own.
 
 use std::cell::RefCell;
+use std::io::Cursor;
 
 use zstd::zstd_safe::{CCtx, DCtx, compress_bound};
 
@@ -23,8 +24,11 @@ pub(crate) fn pack(value: &[u8]) -> Option<Vec<u8>> {
 /// invalid or its content is longer than `most`.
 pub(crate) fn unpack(frame: &[u8], most: usize, out: &mut Vec<u8>) -> Option<()> {
     let start = out.len();
-    out.resize(start + most, 0);
-    let written = with_scratch(&DECOMPRESSOR, |it| it.decompress(&mut out[start..], frame));
+    out.reserve(most);
+    let mut end = Cursor::new(&mut *out);
+    end.set_position(start as u64);
+    let written = with_scratch(&DECOMPRESSOR, |it| it.decompress(&mut end, frame));
+    let written = written.ok().filter(|written| *written <= most);
     out.truncate(start + written.unwrap_or(0));
-    written.ok().map(drop)
+    written.map(drop)
 }

@@ -24,9 +24,11 @@ use super::state::MvccState;
 use super::txn::CompressedValue;
 use super::usage::{Usage, growth_of_put};
 use super::{DEAD, LATEST, UNDO_LOG};
-use crate::backend::{Keep, Peek};
+use crate::backend::{BatchHint, Keep, Peek};
 use crate::compression::compressed::Encoding;
 use crate::layered::Put;
+
+const MIN_PREFETCHED_KEYS: usize = 4;
 
 /// Buffers that are reused for every write.
 #[derive(Default)]
@@ -282,6 +284,21 @@ impl BatchWriter<'_> {
             main: self.state.revision + 1,
             sub: self.changes,
         }
+    }
+
+    /// Loads the leaves of some keys into the processor's cache, unless there are too few for their cache
+    /// misses to overlap.
+    pub(super) fn prefetch<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
+        if keys
+            .size_hint()
+            .1
+            .is_some_and(|most| most < MIN_PREFETCHED_KEYS)
+        {
+            return;
+        }
+        let keys = &Vec::from_iter(keys);
+        let hint = BatchHint::Prefetch { tree: LATEST, keys };
+        self.batch.stored_mut().below().hint(hint);
     }
 
     /// Rejects a command that may add `growth` bytes if they would exceed the quota. A growth of 0

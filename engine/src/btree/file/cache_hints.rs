@@ -27,6 +27,15 @@ impl StateView<'_> {
         prefetch(self.hint_address(number), lines);
     }
 
+    /// Prefetches those cache lines of a page whose numbers are in `lines`.
+    #[inline]
+    pub(crate) fn prefetch_lines(&self, number: PageNumber, lines: Range<usize>) {
+        let start = self
+            .hint_address(number)
+            .wrapping_add(lines.start * LINE_BYTES);
+        prefetch(start, lines.end.min(PAGE_LINES).saturating_sub(lines.start));
+    }
+
     /// Prefetches the first bytes of a value.
     #[inline]
     pub(crate) fn prefetch_value(&self, place: Place) {

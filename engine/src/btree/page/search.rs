@@ -5,8 +5,13 @@
 //! equal ("poor man's normalized keys": Graefe and Larson, "B-tree indexes and CPU caches", 2001).
 
 use std::cmp::Ordering;
+use std::hint::black_box;
+use std::ops::Range;
 
 use super::header::{SLOT_BYTES, TreePage};
+
+/// The most cells with equal heads that a search loads at once. The changes of one revision have such keys.
+const MAX_LOADED_CELLS: usize = 48;
 
 /// Returns the first four bytes, padded with zeroes, as an integer with the same sort order.
 pub(crate) fn head_of(suffix: &[u8]) -> u32 {
@@ -82,14 +87,16 @@ impl TreePage {
         head: u32,
         suffix: &[u8],
     ) -> Result<usize, usize> {
-        // Most often only one key has these first four bytes.
-        match self.suffix(low).cmp(suffix) {
-            Ordering::Equal => return Ok(low),
-            Ordering::Greater => return Err(low),
-            Ordering::Less => low += 1,
-        }
         let slots = self.slots();
-        let mut high = low + slots[low..].partition_point(|slot| slot_head(slot) == head);
+        let has_head = |slot: &[u8; SLOT_BYTES]| slot_head(slot) == head;
+        let mut high = low + 1;
+        // Most often only one key has these first four bytes.
+        if slots.get(high).is_some_and(has_head) {
+            high += slots[high..].partition_point(has_head);
+            if self.is_leaf() {
+                self.load_cells(low..high);
+            }
+        }
         while low < high {
             let middle = low + (high - low) / 2;
             match self.suffix(middle).cmp(suffix) {
@@ -99,5 +106,12 @@ impl TreePage {
             }
         }
         Err(low)
+    }
+
+    /// Reads a byte of some cells. Their cache misses overlap, unlike those of a binary search.
+    fn load_cells(&self, slots: Range<usize>) {
+        if slots.len() <= MAX_LOADED_CELLS {
+            black_box(slots.fold(0, |all, slot| all | self.byte(self.cell_offset(slot))));
+        }
     }
 }

@@ -6,7 +6,7 @@ pub(super) mod sums;
 
 use std::ops::{Bound, ControlFlow};
 
-use super::file::{SLOT_LINES, StateView, prefetch_cells};
+use super::file::{PAGE_LINES, SLOT_LINES, StateView, prefetch_cells};
 use super::page::{Extent, LeafEntry, MAX_DEPTH, PageNumber, Place, Root, TreePage, Value};
 use crate::backend::{Bounds, Direction, KeySpan, PeekVisitor, Result, Visitor, is_empty};
 use crate::tuning::RUN_LOOK_PAGES;
@@ -79,6 +79,8 @@ const READ_AHEAD_LEAVES: usize = 64;
 const LOOK_BYTES: usize = 64 << 10;
 /// Maximum number of values that a scan prefetches into the CPU cache ahead of its position.
 const VALUES_AHEAD: usize = 8;
+/// Number of entries after which a scan prefetches its next leaf into the CPU cache.
+const LONG_SCAN_ENTRIES: usize = 4;
 
 impl<'v> LeafWalk<'v> {
     /// Descends from `root` to the leaf where the scan begins.
@@ -126,13 +128,6 @@ impl<'v> LeafWalk<'v> {
             self.view.verify_again(leaf)?;
         }
         Ok(())
-    }
-
-    /// Prefetches the next leaf, if it has the same parent.
-    fn prefetch_next(&self) {
-        if let Some(leaf) = self.siblings().next() {
-            self.view.prefetch(leaf, SLOT_LINES);
-        }
     }
 
     /// Returns the following leaves that have the same parent.
@@ -261,32 +256,27 @@ fn walk<'v>(
     };
     let mut visited = 0;
     let mut unchecked = 0;
+    let mut reads_outside = false;
     let mut key = Vec::with_capacity(64);
     let mut leaf = Some(walk.start(top, bounds)?);
     let mut bounds = bounds;
     while let Some(page) = leaf {
         view.verify_old_leaf(page)?;
-        walk.prefetch_next();
         walk.read_ahead();
         let range = page.slots_within(bounds);
-        let starts_at_edge = match direction {
-            Direction::Forward => range.start == 0 && bounds.0 != Bound::Unbounded,
-            Direction::Backward => range.end == page.count() && bounds.1 != Bound::Unbounded,
+        // If the end bound lies in this leaf, the scan stops here.
+        let (start, is_at_edge, ends) = match direction {
+            Direction::Forward => (&mut bounds.0, range.start == 0, range.end < page.count()),
+            Direction::Backward => (&mut bounds.1, range.end == page.count(), range.start > 0),
         };
+        // The start bound does not apply to the following leaves.
+        let has_start = std::mem::replace(start, Bound::Unbounded) != Bound::Unbounded;
+        let starts_at_edge = has_start && is_at_edge;
         walk.verify_leaf(root, page, starts_at_edge || range.is_empty())?;
         prefetch_cells(page, range.clone());
-        // If the end bound lies in this leaf, the scan stops here. The start bound does not apply
-        // to the following leaves.
-        let ends = match direction {
-            Direction::Forward => {
-                bounds.0 = Bound::Unbounded;
-                range.end < page.count()
-            }
-            Direction::Backward => {
-                bounds.1 = Bound::Unbounded;
-                range.start > 0
-            }
-        };
+        let next = walk.siblings().next().filter(|_| !ends);
+        // Each entry prefetches a part of the next leaf, because all lines at once would stall the scan.
+        let lines = PAGE_LINES.div_ceil(range.len().max(1));
         key.clear();
         key.extend_from_slice(page.prefix());
         let prefix = key.len();
@@ -298,13 +288,17 @@ fn walk<'v>(
         let mut prefetched = 0;
         let mut fetched = 0;
         for step in 0..range.len() {
-            // Many scans want only their first entry.
-            let distance = if visited == 0 { 0 } else { VALUES_AHEAD };
-            let ahead = range.len().min(step + 1 + distance);
-            (prefetched..ahead)
-                .filter_map(place)
-                .for_each(|it| view.prefetch_value(it));
-            prefetched = ahead;
+            // Many scans want only their first entry, and many only what the leaves hold.
+            if reads_outside {
+                let ahead = range.len().min(step + 1 + VALUES_AHEAD);
+                (prefetched.max(step)..ahead)
+                    .filter_map(place)
+                    .for_each(|it| view.prefetch_value(it));
+                prefetched = ahead;
+            }
+            if let Some(next) = next.filter(|_| visited >= LONG_SCAN_ENTRIES) {
+                view.prefetch_lines(next, step * lines..(step + 1) * lines);
+            }
             visited += 1;
             if step >= fetched && view.misses().are_recent() {
                 fetched = range.len().min(step + 4 * visited);
@@ -314,7 +308,10 @@ fn walk<'v>(
                 unchecked = 0;
             }
             let entry = view.entry(page, slot(step));
-            unchecked += entry.value.len();
+            if let Some(place) = read_place(entry.value, is_whole) {
+                reads_outside = true;
+                unchecked += place.len();
+            }
             key.truncate(prefix);
             key.extend_from_slice(page.suffix(slot(step)));
             if visit(&key, &entry)?.is_break() {

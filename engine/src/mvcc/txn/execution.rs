@@ -9,6 +9,7 @@ use varve_types::{
 
 use super::rehearsal::check_ranges;
 use super::{CompressedValues, Path, Steps, check, check_path, next_branch, read_within};
+use crate::layered::lookahead::{FAR, NEAR};
 use crate::mvcc::budget::StepBudget;
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::range::ReadAt;
@@ -56,6 +57,8 @@ pub(crate) fn apply(
     compressed: &CompressedValues<'_>,
     budget: &mut ReplyBudget,
 ) -> Result<TxnResponse> {
+    let compared = txn.compare.iter().take(FAR);
+    writer.prefetch(compared.map(|compare| compare.key));
     let path = Path::choose(&*writer.batch, &writer.state, txn)?;
     let mut values = CheckedValues::default();
     let mut growth = 0;
@@ -139,6 +142,13 @@ fn read_range(
     }
 }
 
+fn key_of_put<'a>(op: &RequestOp<'a>) -> Option<&'a [u8]> {
+    match op {
+        RequestOp::Put(put) => Some(put.key),
+        _ => None,
+    }
+}
+
 fn execute(
     writer: &mut BatchWriter<'_>,
     txn: &TxnRequest<'_>,
@@ -154,6 +164,9 @@ fn execute(
         responses.reserve(ops.len());
     }
     for (position, op) in ops.iter().enumerate() {
+        if position % NEAR == 0 {
+            writer.prefetch(ops[position..].iter().take(NEAR).filter_map(key_of_put));
+        }
         let response = match op {
             RequestOp::Put(put) => {
                 let prev_kv = values.put(writer, position, put, budget)?;
