@@ -9,7 +9,7 @@ use super::state::MvccState;
 use crate::mutations::{Mutation, is_on};
 
 /// The cost of looking up a key's old version, in scanned entries, as charged to a range read's work budget.
-const LOOKUP_ENTRIES: usize = 8;
+pub(super) const LOOKUP_ENTRIES: usize = 8;
 
 #[cfg(test)]
 thread_local! {

@@ -340,6 +340,11 @@ impl<'a> LogEntry<'a> {
             .is_some_and(|kind| kind & 1 == ChangeKind::Put as u8)
     }
 
+    /// Returns whether the key was live before this change. Needs only the first byte of `undo`.
+    pub(super) fn was_live(&self) -> bool {
+        self.undo.first().is_some_and(|flags| flags & LIVE != 0)
+    }
+
     /// Returns the record that this change replaced: `Some(None)` if there was none, `None` if the
     /// record is corrupt.
     #[allow(clippy::option_option)]

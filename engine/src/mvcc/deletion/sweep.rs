@@ -17,6 +17,9 @@ use crate::mvcc::lease::leased_key;
 use crate::mvcc::write::BatchWriter;
 use crate::mvcc::{DEAD, LATEST, LEASED, UNDO_LOG};
 
+/// Room for the fields of an entry of UNDO_LOG, or for a usual tombstone.
+const CHANGE_FIELDS_BYTES: usize = 32;
+
 /// The entries that the keys of a deletion piece (range tombstone) leave behind.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::mvcc) enum Remains {
@@ -133,8 +136,9 @@ struct Rows<'p> {
     after: Piece,
     tombstones: Vec<(Vec<u8>, Vec<u8>)>,
     changes: Vec<Change>,
-    /// The entries of the deleted keys to remove from the lease-to-key index (`LEASED`).
-    leased: Vec<Vec<u8>>,
+    /// The first and the last entry in the lease-to-key index (`LEASED`) of each run of deleted keys that
+    /// have the same lease. No other entry lies between them.
+    leased: Vec<(Vec<u8>, Vec<u8>)>,
     added_bytes: usize,
     freed_bytes: usize,
 }
@@ -181,6 +185,7 @@ impl<'p> Rows<'p> {
             added_bytes: 0,
             freed_bytes: 0,
         };
+        let mut lease = 0;
         piece.walk(stored, false, &mut |deletion| {
             let key = deletion.key;
             let replaced = deletion.replaced;
@@ -194,13 +199,20 @@ impl<'p> Rows<'p> {
                 return Ok(ControlFlow::Continue(()));
             }
             rows.freed_bytes += key.len() + deletion.old.len() + deletion.unread;
-            let leased = (replaced.lease != 0).then(|| leased_key(replaced.lease, key));
-            rows.leased.extend(leased);
+            let is_same_lease = std::mem::replace(&mut lease, replaced.lease) == replaced.lease;
+            if lease != 0 {
+                let entry = leased_key(lease, key);
+                match rows.leased.last_mut().filter(|_| is_same_lease) {
+                    Some((_, last)) => *last = entry,
+                    None => rows.leased.push((entry.clone(), entry)),
+                }
+            }
             if remains == Remains::Nothing {
                 return Ok(ControlFlow::Continue(()));
             }
-            let mut tombstone = Vec::new();
-            let mut change = Vec::new();
+            let mut tombstone = Vec::with_capacity(CHANGE_FIELDS_BYTES);
+            let mut change =
+                Vec::with_capacity(CHANGE_FIELDS_BYTES + key.len() + deletion.old.len());
             let mut record = None;
             deletion.change(&mut change);
             // A compaction keeps a record that was replaced within its own revision.
@@ -230,8 +242,12 @@ impl<'p> Rows<'p> {
         for change in &self.changes {
             change.write(batch)?;
         }
-        for entry in &self.leased {
-            batch.delete(LEASED, entry)?;
+        for (first, last) in &self.leased {
+            if first == last {
+                batch.delete(LEASED, first)?;
+            } else {
+                batch.delete_range(LEASED, (Bound::Included(first), Bound::Included(last)))?;
+            }
         }
         let (first, until) = self.part;
         batch.delete_range(LATEST, (Bound::Included(first), Bound::Excluded(until)))?;

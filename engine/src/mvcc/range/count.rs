@@ -1,7 +1,7 @@
 //! Counting the keys of a range at an old revision.
 //!
 //! There are two ways: visit the keys of the range, or take the current count and subtract the
-//! changes since the revision. The count takes the way with fewer entries. So a page of a long list
+//! changes since the revision. The count takes the cheaper way. So a page of a long list
 //! costs about as much at a recent revision as at the newest.
 //!
 //! Both ways work in steps, and each step may use a newer state than the one before. This
@@ -13,8 +13,8 @@ use std::ops::{Bound, ControlFlow};
 use varve_types::KeyRange;
 
 use crate::backend::{Direction, Read, first_key};
-use crate::mvcc::budget::StepBudget;
-use crate::mvcc::entries::{has_all_metadata, peek_scan, range_sums, whole_unless};
+use crate::mvcc::budget::{LOOKUP_ENTRIES, StepBudget};
+use crate::mvcc::entries::{peek_scan, range_sums};
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::history::{Detail, Walk, walk_at};
 use crate::mvcc::keys::Revision;
@@ -97,12 +97,13 @@ impl Count {
         let since = Revision::last_of(revision).log_key();
         let newer = (Bound::Excluded(&since[..]), Bound::Unbounded);
         let changes = read.sums(UNDO_LOG, newer)?.entries;
-        let dead = if budget.is_of_txn() {
+        let cost_of_dead = if budget.is_of_txn() {
             ASSUMED_TOMBSTONES
         } else {
-            range_sums(read, DEAD, range)?.entries
+            // A key that was deleted since needs a lookup of its old version.
+            range_sums(read, DEAD, range)?.entries * LOOKUP_ENTRIES as u64
         };
-        if changes > live + dead {
+        if changes > live + cost_of_dead {
             return Ok(Self::Keys {
                 count: 0,
                 after: None,
@@ -138,15 +139,19 @@ fn net_growth(
         bounds,
         Direction::Forward,
         &mut |key, found| {
-            let bytes = whole_unless(read, UNDO_LOG, key, found, has_all_metadata)?.bytes;
-            let change = LogEntry::decode(&bytes)
-                .ok_or_else(|| MvccError::damaged(UNDO_LOG, key, "not a change"))?;
-            if range.contains(change.key) {
-                let replaced = change
-                    .replaced()
-                    .ok_or_else(|| MvccError::damaged(UNDO_LOG, key, "not a record"))?;
-                let was_live = replaced.is_some_and(|record| record.live);
-                net_growth += i64::from(change.kind == ChangeKind::Put) - i64::from(was_live);
+            let whole;
+            let is_enough = |it: &LogEntry<'_>| found.is_whole() || !it.undo.is_empty();
+            let change = match LogEntry::decode(&found.bytes).filter(is_enough) {
+                Some(change) => change,
+                None => {
+                    whole = read.get(UNDO_LOG, key)?.unwrap_or_default();
+                    let damaged = || MvccError::damaged(UNDO_LOG, key, "not a change");
+                    LogEntry::decode(&whole).ok_or_else(damaged)?
+                }
+            };
+            let growth = i64::from(change.kind == ChangeKind::Put) - i64::from(change.was_live());
+            if growth != 0 && range.contains(change.key) {
+                net_growth += growth;
             }
             budget.spend(change.key.len());
             if budget.is_spent() {
