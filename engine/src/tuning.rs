@@ -241,8 +241,9 @@ pub(crate) const VACUUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const VACUUM_BACKOFF_DOUBLINGS: u32 = 6;
 /// The applier's polling interval while a vacuum waits for the next checkpoint.
 pub(crate) const VACUUM_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The checkpoint task's polling interval while a caller waits for a vacuum, which needs many checkpoints.
-pub(crate) const AWAITED_VACUUM_INTERVAL: Duration = Duration::from_millis(5);
+/// The checkpoint task's polling interval while a caller waits for a vacuum, which needs many checkpoints. It
+/// is also the applier's first one, if no writes arrive.
+pub(crate) const AWAITED_VACUUM_INTERVAL: Duration = Duration::from_millis(1);
 /// The polling interval of a caller that waits for a vacuum.
 pub(crate) const VACUUM_CALLER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Bytes that one step truncates from a file while the store is being written. The file system blocks

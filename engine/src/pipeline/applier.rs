@@ -9,7 +9,7 @@ use crate::layered::LayeredStore;
 use crate::task::{Next, Task};
 use crate::threads;
 use crate::tuning::{
-    APPLIER_IDLE_TIME, APPLIER_POLLING_TIME, BATCHES_PER_MAINTENANCE_STEP,
+    APPLIER_IDLE_TIME, APPLIER_POLLING_TIME, AWAITED_VACUUM_INTERVAL, BATCHES_PER_MAINTENANCE_STEP,
     FULL_DISK_RETRY_INTERVAL, VACUUM_POLL_INTERVAL,
 };
 
@@ -48,6 +48,11 @@ pub trait Machine {
         false
     }
 
+    /// Returns whether a caller waits for the running vacuum.
+    fn is_vacuum_awaited(&self) -> bool {
+        false
+    }
+
     /// Returns whether the next job is probably due so soon that the applier should poll for it. The
     /// applier asks once before each sleep.
     fn expects_job(&mut self) -> bool {
@@ -69,6 +74,8 @@ pub struct Applier<M: Machine> {
     jobs: VecDeque<M::Job>,
     batches: u32,
     last_job: Option<Instant>,
+    /// When maintenance last had a step to take.
+    last_step: Option<Instant>,
     /// When to retry applying log entries after the disk was found full. `None` if the last attempt
     /// succeeded.
     retry_at: Option<Instant>,
@@ -83,6 +90,7 @@ impl<M: Machine> Applier<M> {
             jobs: VecDeque::new(),
             batches: 0,
             last_job: None,
+            last_step: None,
             retry_at: None,
         }
     }
@@ -103,9 +111,26 @@ impl<M: Machine> Applier<M> {
         }
     }
 
+    /// Returns whether a caller waits for a vacuum that competes with no writes.
+    fn is_hurried(&self, now: Instant) -> bool {
+        let is_quiet = (self.last_job).is_none_or(|at| now - at >= VACUUM_POLL_INTERVAL);
+        is_quiet && self.machine.is_vacuum_awaited()
+    }
+
     fn tidy(&mut self, now: Instant, is_idle: bool) -> Result<Next, M::Error> {
-        match self.machine.tidy(now, is_idle) {
+        let step = self.machine.tidy(now, is_idle);
+        if !matches!(step, Ok(false)) {
+            self.last_step = Some(now);
+        }
+        match step {
+            Ok(true) if self.is_hurried(now) => Ok(Next::Now),
             Ok(true) => Ok(Next::Yield),
+            Ok(false) if self.is_hurried(now) => {
+                // Most waits are for a short checkpoint, but one for a reader may take seconds.
+                let waited = now - self.last_step.unwrap_or(now);
+                let pause = (waited / 8).clamp(AWAITED_VACUUM_INTERVAL, VACUUM_POLL_INTERVAL);
+                Ok(Next::Within(pause))
+            }
             Ok(false) if self.machine.backend().vacuums() => Ok(Next::Within(VACUUM_POLL_INTERVAL)),
             Ok(false) => Ok(Next::Within(APPLIER_IDLE_TIME)),
             Err(error) if M::is_no_space(&error) => Ok(Next::Within(APPLIER_IDLE_TIME)),
@@ -117,7 +142,7 @@ impl<M: Machine> Applier<M> {
     /// that space.
     fn make_room(&mut self, now: Instant, pause: Duration) -> Result<Next, M::Error> {
         Ok(match self.tidy(now, false)? {
-            Next::Yield => Next::Yield,
+            Next::Now | Next::Yield => Next::Yield,
             _ => Next::Within(pause),
         })
     }

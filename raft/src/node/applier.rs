@@ -365,6 +365,10 @@ impl Machine for AppliedMember {
         self.state_machine.is_tidy_due()
     }
 
+    fn is_vacuum_awaited(&self) -> bool {
+        !self.vacuum.is_empty()
+    }
+
     fn expects_job(&mut self) -> bool {
         self.shared
             .should_applier_poll
