@@ -395,7 +395,8 @@ impl View {
     /// # Errors
     /// `WriteInReadTxn`, `TxnReadsTooMuch`, and those of [`View::range`].
     pub fn read_txn(&self, request: &TxnRequest<'_>) -> Result<TxnResponse> {
-        self.noted(txn::read(self.read(), &self.state, request, false))
+        let read = txn::read(self.read(), &self.state, request, false);
+        Ok(self.noted(read)?.0)
     }
 
     /// Answers a transaction without writes for a member of a cluster. As in etcd, a range at a
@@ -405,7 +406,28 @@ impl View {
     /// # Errors
     /// Returns the errors of [`View::read_txn`].
     pub fn read_txn_as_etcd(&self, request: &TxnRequest<'_>) -> Result<TxnResponse> {
-        self.noted(txn::read(self.read(), &self.state, request, true))
+        let read = txn::read(self.read(), &self.state, request, true);
+        Ok(self.noted(read)?.0)
+    }
+
+    /// Returns the reply of [`View::read_txn_as_etcd`] if that succeeds, sorts no range, and reads no
+    /// more than `limits` for its compares and again for its ranges.
+    pub fn read_short_txn(
+        &self,
+        request: &TxnRequest<'_>,
+        limits: RangeLimits,
+    ) -> Option<TxnResponse> {
+        if txn::sorts(request) {
+            return None;
+        }
+        let mut state = self.state;
+        let own = &mut state.limits;
+        own.keys = own.keys.min(limits.scanned);
+        own.value_bytes = own.value_bytes.min(limits.bytes);
+        own.reply_bytes = own.reply_bytes.min(limits.bytes);
+        let (response, bytes) = txn::read(self.read(), &state, request, true).ok()?;
+        // The last value of a range may exceed the budget.
+        (bytes <= limits.bytes).then_some(response)
     }
 
     /// Returns the record that another layer stored under `name`

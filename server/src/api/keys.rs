@@ -127,8 +127,8 @@ impl TwoStepWrite for TxnRequest {
 
 async fn read_txn(gate: &Gate, txn: &varve_types::TxnRequest<'_>) -> Result<WriteOutcome, Failure> {
     let (service, read) = (gate.read(&Request::Txn(txn.clone()), txn.is_serializable())).await?;
-    if !txn.names_ranges() {
-        return Ok(service.read_txn(&read.view, txn)?);
+    if let Some(outcome) = service.read_short_txn(&read.view, txn)? {
+        return Ok(outcome);
     }
     drop(read);
     Ok(service.read_long_txn(txn).await?)

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tokio::task::block_in_place;
-use varve_engine::mvcc::{CommandResponse, RangeEnd, View};
+use varve_engine::mvcc::{CommandResponse, RangeEnd, RangeLimits, View};
 use varve_protocol::{Request, WireError, opcode};
 use varve_raft::{ReadView, Responder};
-use varve_types::{Command, KeyValueRef, RangeRequest, TxnRequest};
+use varve_types::{Command, KeyValueRef, RangeRequest, TxnRequest, TxnResponse};
 
 use super::{Answer, Guarded, Needs, Service, WriteOutcome, ask, cold};
 use crate::history::paging::ReplyProgress;
 use crate::telemetry::metrics::add;
+use crate::tuning::{SHORT_SCAN_BYTES, SHORT_SCAN_KEYS};
 
 /// Size in bytes at which one chunk of a streamed range reply takes no further keys.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
@@ -88,22 +89,44 @@ impl Guarded {
         Ok((self.header(view.revision(), self.term()), reply))
     }
 
-    /// Answers a transaction without writes from a view that the client may read.
-    pub(crate) fn read_txn(
+    /// Answers a transaction without writes from a view that the client may read. Returns `None` if its
+    /// ranges need [`Guarded::read_long_txn`].
+    pub(crate) fn read_short_txn(
         &self,
         view: &Arc<View>,
         txn: &TxnRequest<'_>,
-    ) -> Result<WriteOutcome, WireError> {
+    ) -> Result<Option<WriteOutcome>, WireError> {
+        if !txn.names_ranges() {
+            return self.read_txn(view, txn).map(Some);
+        }
+        if view.may_wait(None) {
+            return Ok(None);
+        }
+        self.check_command(&Command::Txn(txn.clone()), 0)?;
+        let limits = RangeLimits {
+            scanned: SHORT_SCAN_KEYS,
+            bytes: SHORT_SCAN_BYTES.min(self.memory.reply_bytes),
+        };
+        let reply = view.read_short_txn(txn, limits);
+        Ok(reply.map(|reply| self.txn_outcome(view, reply)))
+    }
+
+    fn read_txn(&self, view: &Arc<View>, txn: &TxnRequest<'_>) -> Result<WriteOutcome, WireError> {
         let command = Command::Txn(txn.clone());
         self.check_command(&command, 0)?;
         self.check_reply(&command, || Arc::clone(view))?;
         let reply = cold::scan(view, || view.read_txn_as_etcd(txn));
-        Ok(WriteOutcome {
+        let reply = reply.map_err(|it| self.wire_error(&it, view))?;
+        Ok(self.txn_outcome(view, reply))
+    }
+
+    fn txn_outcome(&self, view: &View, reply: TxnResponse) -> WriteOutcome {
+        WriteOutcome {
             header: self.header(view.revision(), self.term()),
-            response: CommandResponse::Txn(reply.map_err(|it| self.wire_error(&it, view))?),
+            response: CommandResponse::Txn(reply),
             reservation: None,
             stages: None,
-        })
+        }
     }
 
     /// Answers a transaction that only reads, and includes key ranges, from the newest view. Its

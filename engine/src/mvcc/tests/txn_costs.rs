@@ -226,7 +226,7 @@ fn a_read_of_one_key_fetches_no_value_that_it_does_not_return() {
     ] {
         let read = Counting::of(&view);
         let response = txn::read(&read, &state, &of(vec![RequestOp::Range(request)]), true);
-        let [ResponseOp::Range(range)] = &response.unwrap().responses[..] else {
+        let [ResponseOp::Range(range)] = &response.unwrap().0.responses[..] else {
             panic!("{request:?}");
         };
         assert_eq!((&*show(&range.kvs), range.count), (expected, 1));

@@ -5,7 +5,7 @@ use varve_types::{
     PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
 
-use super::super::{BatchOptions, MvccError};
+use super::super::{BatchOptions, MvccError, RangeLimits};
 use super::{Bench, all, put, show};
 
 fn op<'a>(key: &'a str, value: &'a str) -> RequestOp<'a> {
@@ -304,6 +304,39 @@ fn a_txn_whose_compares_visit_too_many_keys_changes_nothing() {
     };
     let error = bench.view().read_txn(&reading).unwrap_err();
     assert_eq!(error.api(), Some(ApiError::TxnReadsTooMuch));
+}
+
+#[test]
+fn a_short_read_of_a_txn_gives_the_whole_reply_or_none() {
+    let view = with_many_keys().view();
+    let limits = RangeLimits {
+        scanned: 100,
+        bytes: 16 << 10,
+    };
+    let until = |end: &'static str| RangeRequest::new(b"k", end.as_bytes());
+    let filtered = RangeRequest {
+        min_mod_revision: 3,
+        ..all()
+    };
+    let each_exists = TxnRequest {
+        compare: vec![compare(
+            "k",
+            "l",
+            CompareResult::Greater,
+            CompareTarget::Version(0),
+        )],
+        ..TxnRequest::default()
+    };
+    for (txn, is_short) in [
+        (of(vec![RequestOp::Range(until("k0010")); 2]), true),
+        (of(vec![RequestOp::Range(until("k0010")); 200]), false),
+        (of(vec![read_all()]), false),
+        (of(vec![RequestOp::Range(filtered)]), false),
+        (each_exists, false),
+    ] {
+        let whole = view.read_txn_as_etcd(&txn).unwrap();
+        assert_eq!(view.read_short_txn(&txn, limits), is_short.then_some(whole));
+    }
 }
 
 #[test]

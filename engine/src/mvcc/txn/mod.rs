@@ -268,6 +268,15 @@ pub(super) fn counted_ranges<'a>(txn: &TxnRequest<'a>) -> Vec<KeyRange<'a>> {
     ranges
 }
 
+/// Returns whether `txn` sorts a range in any of its branches.
+pub(super) fn sorts(txn: &TxnRequest<'_>) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        RequestOp::Range(request) => range::sorts(request),
+        RequestOp::Txn(nested) => sorts(nested),
+        RequestOp::Put(_) | RequestOp::DeleteRange(_) => false,
+    })
+}
+
 /// Returns how much memory the reply to `txn` takes in this state, or any number above `max_bytes`
 /// if it exceeds that limit.
 pub(super) fn reply_size(
@@ -338,13 +347,13 @@ fn read_within(
 }
 
 /// Executes a read-only transaction. With `as_etcd`, rejects the transaction if its reply would be
-/// truncated.
+/// truncated. Returns the reply, and the bytes of its keys and values.
 pub(super) fn read(
     read: &dyn Read,
     state: &MvccState,
     txn: &TxnRequest<'_>,
     as_etcd: bool,
-) -> Result<TxnResponse> {
+) -> Result<(TxnResponse, usize)> {
     let path = Path::choose(read, state, txn)?;
     check(read, state, txn, &path, as_etcd)?;
     let mut budget = ReplyBudget::new(state, true, super::BatchOptions::default().max_reply_bytes);
@@ -352,7 +361,7 @@ pub(super) fn read(
     if as_etcd && budget.is_cut {
         return Err(ApiError::TxnReadsTooMuch.into());
     }
-    Ok(response)
+    Ok((response, budget.used))
 }
 
 fn read_path(

@@ -130,8 +130,10 @@ impl Connection {
                         }
                         Ok(())
                     }
-                    Request::Txn(txn) if !txn.names_ranges() => {
-                        let outcome = self.service.read_txn(view, txn)?;
+                    Request::Txn(txn) => {
+                        let Some(outcome) = self.service.read_short_txn(view, txn)? else {
+                            return self.start_task(tag, body);
+                        };
                         encode_outcome(&mut self.out.bytes, tag, &outcome);
                         self.keep_reply(start, 0, tag);
                         Ok(())
