@@ -55,43 +55,55 @@ pub fn watch_event(event: EventRef<'_>, out: &mut Vec<u8>) {
     }
 }
 
+/// Appends the other fields of a response to its events. Protobuf allows any order.
+pub fn append_fields(response: &WatchResponse, events: &mut Vec<u8>) {
+    response.encode_raw(events);
+}
+
 /// Returns the events that [`watch_event`] has appended.
 pub fn watch_events(bytes: Bytes) -> Result<Vec<Event>, String> {
     let message = WatchResponse::decode(bytes).map_err(|error| error.to_string())?;
     Ok(message.events)
 }
 
-/// Returns the numeric fields of a key-value pair with their tags. Protobuf leaves out zeros.
-fn numbers(kv: KeyValueRef<'_>) -> impl Iterator<Item = (u32, i64)> {
-    let all = [
-        (2, kv.create_revision),
-        (3, kv.mod_revision),
-        (4, kv.version),
-        (6, kv.lease),
-    ];
-    all.into_iter().filter(|(_, number)| *number != 0)
-}
-
-/// Returns the byte strings of a key-value pair with their tags. Protobuf leaves out empty ones.
-fn strings(kv: KeyValueRef<'_>) -> impl Iterator<Item = (u32, &[u8])> {
-    let all = [(1, kv.key), (5, kv.value)];
-    all.into_iter().filter(|(_, bytes)| !bytes.is_empty())
-}
-
+/// Returns the length of [`key_value`]'s fields. Protobuf leaves out zeros and empty strings.
+#[inline]
 fn key_len(kv: KeyValueRef<'_>) -> usize {
-    let numbers = numbers(kv).map(|(tag, number)| number.field_len(tag));
-    let strings = strings(kv).map(|(_, bytes)| delimited_len(bytes.len()));
-    numbers.chain(strings).sum()
+    let number = |it: i64| usize::from(it != 0) * (1 + encoded_len_varint(it.cast_unsigned()));
+    let string = |it: &[u8]| usize::from(!it.is_empty()) * delimited_len(it.len());
+    let revisions = number(kv.create_revision) + number(kv.mod_revision);
+    string(kv.key) + revisions + number(kv.version) + string(kv.value) + number(kv.lease)
 }
 
 /// Appends a key whose [`key_len`] is `length`.
+#[inline]
 fn append_key(tag: u32, kv: KeyValueRef<'_>, length: usize, out: &mut Vec<u8>) {
     delimit(tag, length, out);
-    for (tag, bytes) in strings(kv) {
+    key_value(kv, out);
+}
+
+/// Appends the fields of a [`KeyValue`](crate::KeyValue), without building the message first.
+#[inline]
+pub fn key_value(kv: KeyValueRef<'_>, out: &mut Vec<u8>) {
+    string_field(1, kv.key, out);
+    number_field(2, kv.create_revision, out);
+    number_field(3, kv.mod_revision, out);
+    number_field(4, kv.version, out);
+    string_field(5, kv.value, out);
+    number_field(6, kv.lease, out);
+}
+
+#[inline]
+fn string_field(tag: u32, bytes: &[u8], out: &mut Vec<u8>) {
+    if !bytes.is_empty() {
         delimit(tag, bytes.len(), out);
         out.extend_from_slice(bytes);
     }
-    for (tag, number) in numbers(kv) {
+}
+
+#[inline]
+fn number_field(tag: u32, number: i64, out: &mut Vec<u8>) {
+    if number != 0 {
         append_number(tag, WireType::Varint, number.cast_unsigned(), out);
     }
 }

@@ -7,7 +7,8 @@ use futures_util::future::BoxFuture;
 use prost::Message;
 use tokio::sync::mpsc;
 use varve::api::{
-    self, Answer, Failure, Gate, Out, RangeReply, Requests, StreamMethod, UnaryMethod, code,
+    self, Answer, Failure, Framing, Gate, Out, RangeReply, Requests, StreamMethod, UnaryMethod,
+    code,
 };
 use varve::memory::Charge;
 use varve::telemetry::metrics::{Call, Method};
@@ -15,7 +16,7 @@ use varve_etcd_api::protobuf::range_key;
 use varve_etcd_api::{Body, HealthRequest, HealthResponse, RangeRequest, RangeStreamResponse};
 
 use crate::context::CallContext;
-use crate::replies::{PREFIX_BYTES, append_fields, framed};
+use crate::replies::{PREFIX_BYTES, framed, write_prefix};
 use crate::requests::{CallReceiver, QUEUED_REQUESTS};
 
 /// The value of [`HealthResponse::status`] for a service that works.
@@ -207,7 +208,10 @@ impl<'c> UnreadCall<'c> {
     /// Returns the sender of a stream of replies, and the reply that carries them.
     fn open_replies<M: Message>(&self) -> (Out<M>, Answering<'c>) {
         let (mut out, messages) = Out::charging(self.link.session.account.clone(), framed);
-        out.pass_protobuf(append_fields);
+        out.pass_protobuf(Framing {
+            prefix_bytes: PREFIX_BYTES,
+            write_prefix,
+        });
         (out, Box::pin(async { Ok(EncodedReply::Stream(messages)) }))
     }
 

@@ -33,16 +33,14 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 pub(crate) fn framed(message: &impl Message) -> Vec<u8> {
     let length = message.encoded_len();
     let mut out = Vec::with_capacity(PREFIX_BYTES + length);
-    out.push(0);
-    out.extend_from_slice(&(length as u32).to_be_bytes());
+    out.resize(PREFIX_BYTES, 0);
     message.encode_raw(&mut out);
+    write_prefix(&mut out);
     out
 }
 
-/// Adds encoded fields to a [`framed`] message.
-pub(crate) fn append_fields(message: &mut Vec<u8>, fields: &[u8]) {
-    message.reserve_exact(fields.len());
-    message.extend_from_slice(fields);
+/// Writes the length of a message into the zeroed prefix with which it begins.
+pub(crate) fn write_prefix(message: &mut [u8]) {
     let length = (message.len() - PREFIX_BYTES) as u32;
     message[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
 }

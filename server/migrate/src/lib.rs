@@ -58,7 +58,7 @@ pub mod progress;
 pub mod service;
 
 pub use error::MigrateError;
-pub use etcd::snapshot::EtcdSnapshotStatus;
+pub use etcd::snapshot::{EtcdSnapshotStatus, SummedDatabase};
 pub use export::{Export, Exported, Source, export_view};
 #[doc(hidden)]
 pub use import::import_into_memory;

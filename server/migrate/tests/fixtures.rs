@@ -209,7 +209,7 @@ fn an_export_leaves_no_temporary_files_and_can_be_cancelled_at_any_point() {
         match export_view(&store.view(), scratch.path(), &go_on) {
             Err(error) => assert_eq!(asked.get(), allowed + 1, "{error}"),
             Ok(mut file) => {
-                assert!(asked.get() == allowed && allowed > exported.changes);
+                assert!(asked.get() == allowed && allowed >= exported.changes);
                 let mut bytes = Vec::new();
                 file.read_to_end(&mut bytes).unwrap();
                 assert!(bytes == std::fs::read(path("snapshot")).unwrap());

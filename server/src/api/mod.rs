@@ -40,7 +40,7 @@ pub use self::lease::*;
 pub(crate) use self::load::{load, own_load};
 pub use self::maintenance::*;
 pub use self::method::{StreamCall, StreamMethod, UnaryCall, UnaryMethod};
-pub use self::out::{Out, Requests};
+pub use self::out::{Framing, Out, Requests};
 pub use self::range::RangeReply;
 pub use self::snapshot::*;
 pub(crate) use self::space::*;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use varve_etcd_api::WatchResponse;
-use varve_etcd_api::protobuf::watch_events;
+use varve_etcd_api::protobuf::{append_fields, watch_events};
 use varve_protocol::WireError;
 
 use super::{Failure, code};
@@ -26,14 +26,20 @@ const SHORT_BYTES: usize = 1 << 10;
 /// The messages that a client sends on a stream.
 pub type Requests<M> = mpsc::Receiver<M>;
 
-/// Appends protobuf-encoded fields to an encoded message.
-type Append = fn(&mut Vec<u8>, &[u8]);
+/// The way in which a frontend sends messages in protobuf.
+#[derive(Clone, Copy)]
+pub struct Framing {
+    /// The number of bytes that precede each message.
+    pub prefix_bytes: usize,
+    /// Fills in those bytes at the start of a buffer, which holds one message.
+    pub write_prefix: fn(&mut [u8]),
+}
 
 /// The sending half of a reply stream, which encodes each message.
 pub struct Out<M> {
     pub(super) account: Arc<Account>,
     encode: fn(&M) -> Vec<u8>,
-    append: Option<Append>,
+    framing: Option<Framing>,
     pieces: mpsc::Sender<Result<Bytes, Failure>>,
     /// The bytes that were sent since the queue last had at most one message.
     sent_bytes: AtomicUsize,
@@ -85,17 +91,16 @@ impl<M> Out<M> {
         let out = Self {
             account,
             encode,
-            append: None,
+            framing: None,
             pieces,
             sent_bytes: AtomicUsize::new(0),
         };
         (out, receiver)
     }
 
-    /// Enables sending watch events without decoding their protobuf. `append` adds such events to
-    /// an encoded message.
-    pub fn pass_protobuf(&mut self, append: Append) {
-        self.append = Some(append);
+    /// Enables sending watch events without decoding or copying their protobuf.
+    pub fn pass_protobuf(&mut self, framing: Framing) {
+        self.framing = Some(framing);
     }
 
     /// Sends a message once the client has read the earlier ones. Fails if the message is large and
@@ -150,18 +155,23 @@ impl<M> Out<M> {
 }
 
 impl Out<WatchResponse> {
+    /// Returns the number of bytes that must precede the events for [`Out::send_events`].
+    pub(super) fn prefix_bytes(&self) -> usize {
+        self.framing.map_or(0, |it| it.prefix_bytes)
+    }
+
     /// Sends a message with protobuf-encoded events. The memory for both is already reserved.
     pub(super) async fn send_events(
         &self,
         charge: Charge,
         mut message: WatchResponse,
-        events: Vec<u8>,
+        mut events: Vec<u8>,
     ) -> Result<(), WireError> {
         let turn = self.turn().await;
-        let bytes = if let Some(append) = self.append {
-            let mut bytes = (self.encode)(&message);
-            append(&mut bytes, &events);
-            bytes
+        let bytes = if let Some(framing) = self.framing {
+            append_fields(&message, &mut events);
+            (framing.write_prefix)(&mut events);
+            events
         } else {
             message.events = watch_events(events.into()).map_err(WireError::internal)?;
             (self.encode)(&message)

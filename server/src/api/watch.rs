@@ -46,6 +46,8 @@ const HISTORY_BYTES: usize = 16 << 20;
 /// Maximum size in bytes of one fragment of a watch response, unless its only event is larger. It equals
 /// etcd's default request size limit.
 const FRAGMENT_BYTES: usize = 1536 << 10;
+/// Room for the prefix and the fields of a watch response, and for the tags of an event.
+const SPARE_BYTES: usize = 128;
 /// etcd's reason for refusing a watch whose id is in use.
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
@@ -420,6 +422,7 @@ impl OpenWatch {
             drop(out.turn().await);
             let mut draft = Draft {
                 events: Vec::new(),
+                prefix_bytes: out.prefix_bytes(),
                 count: 0,
                 last: None,
                 length_before_last: 0,
@@ -438,7 +441,7 @@ impl OpenWatch {
             }
             let is_fragment = end == MessageEnd::Fragment || (is_cut && self.fragments);
             match end {
-                _ if !draft.events.is_empty() => {}
+                _ if draft.count > 0 => {}
                 MessageEnd::NoMemory(bytes) if bytes <= most => {
                     wanted = (2 * bytes).min(most);
                     continue;
@@ -517,6 +520,8 @@ impl OpenWatch {
 struct Draft {
     /// The events, encoded in protobuf, which costs a copy and no allocation for each event.
     events: Vec<u8>,
+    /// The room that the frontend needs before the first event.
+    prefix_bytes: usize,
     count: usize,
     /// The revision of the last event.
     last: Option<i64>,
@@ -534,6 +539,10 @@ struct Draft {
 
 impl Draft {
     fn push(&mut self, event: EventRef<'_>) {
+        // The fields of the response follow the events in the same buffer.
+        self.events.reserve(event.encoded_len() + SPARE_BYTES);
+        self.events
+            .resize(self.events.len().max(self.prefix_bytes), 0);
         let revision = Some(event.kv.mod_revision);
         if self.last != revision {
             self.last = revision;

@@ -104,7 +104,7 @@ impl Guarded {
             MigrateError::Store(error) => unreadable(error),
             error => internal(error),
         })?;
-        let length = file.metadata().map_err(internal)?.len() - CHECKSUM_BYTES;
+        let length = file.database_bytes;
         let next = |sent: u64| {
             let size = match length - sent {
                 0 => CHECKSUM_BYTES,

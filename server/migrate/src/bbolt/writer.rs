@@ -18,6 +18,9 @@ const MIN_CHILDREN: usize = 2;
 /// A finished leaf has at least this many bytes of content for each byte of padding.
 const PADDING_DIVISOR: usize = 12;
 
+/// The header of an entry of a leaf, or of a child of a branch.
+type Element = [u8; ELEMENT_BYTES];
+
 /// Writes buckets one after another.
 #[derive(Debug)]
 pub(crate) struct BoltWriter {
@@ -31,7 +34,7 @@ pub(crate) struct BoltWriter {
 impl BoltWriter {
     /// Starts a file, which must be empty.
     pub(crate) fn new(file: File) -> io::Result<Self> {
-        let mut output = BufWriter::with_capacity(1 << 20, Paced::cached(file));
+        let mut output = BufWriter::with_capacity(256 << 10, Paced::cached(file));
         // Reserve the two meta pages, which are written last.
         output.write_all(&[0; 2 * PAGE_BYTES])?;
         let mut writer = Self {
@@ -39,7 +42,7 @@ impl BoltWriter {
             pages: FREE_LIST_PAGE,
             buckets: Vec::new(),
         };
-        writer.page(FREE_LIST, 0, &[])?;
+        writer.page(FREE_LIST, &[], &[])?;
         Ok(writer)
     }
 
@@ -53,12 +56,15 @@ impl BoltWriter {
     }
 
     /// Appends a page and returns its id.
-    fn page(&mut self, kind: u16, count: usize, body: &[u8]) -> io::Result<u64> {
+    fn page(&mut self, kind: u16, elements: &[Element], data: &[u8]) -> io::Result<u64> {
         let id = self.pages;
-        let places = (HEADER_BYTES + body.len()).div_ceil(PAGE_BYTES);
-        self.output.write_all(&header(id, kind, count, places))?;
-        self.output.write_all(body)?;
-        let padding = places * PAGE_BYTES - HEADER_BYTES - body.len();
+        let used = HEADER_BYTES + size_of_val(elements) + data.len();
+        let places = used.div_ceil(PAGE_BYTES);
+        let header = header(id, kind, elements.len(), places);
+        self.output.write_all(&header)?;
+        self.output.write_all(elements.as_flattened())?;
+        self.output.write_all(data)?;
+        let padding = places * PAGE_BYTES - used;
         self.output.write_all(&[0; PAGE_BYTES][..padding])?;
         self.pages += places as u64;
         Ok(id)
@@ -120,7 +126,7 @@ struct Level {
     is_branch: bool,
     /// The element headers of the unfinished page, each with the offset of its key in `data`. A header's own
     /// offset field is filled in when the page is written.
-    elements: Vec<([u8; ELEMENT_BYTES], usize)>,
+    elements: Vec<(Element, usize)>,
     data: Vec<u8>,
     first_key: Vec<u8>,
 }
@@ -173,16 +179,18 @@ impl Level {
     /// Writes the page, empties it, and returns its id.
     fn write(&mut self, writer: &mut BoltWriter) -> io::Result<u64> {
         let count = self.elements.len();
-        let mut body = Vec::with_capacity(count * ELEMENT_BYTES + self.data.len());
+        let mut elements = Vec::with_capacity(count);
         for (number, (mut fields, place)) in self.elements.drain(..).enumerate() {
             // The position is relative to the element.
             let position = ((count - number) * ELEMENT_BYTES + place) as u32;
             let at = if self.is_branch { 0 } else { 4 };
             fields[at..at + 4].copy_from_slice(&position.to_le_bytes());
-            body.extend_from_slice(&fields);
+            elements.push(fields);
         }
-        body.append(&mut self.data);
-        writer.page(if self.is_branch { BRANCH } else { LEAF }, count, &body)
+        let kind = if self.is_branch { BRANCH } else { LEAF };
+        let id = writer.page(kind, &elements, &self.data)?;
+        self.data.clear();
+        Ok(id)
     }
 }
 

@@ -92,7 +92,8 @@ impl ChangeKey {
     }
 
     pub(crate) fn encode(self) -> Vec<u8> {
-        let mut bytes = self.main.to_be_bytes().to_vec();
+        let mut bytes = Vec::with_capacity(2 * size_of::<i64>() + 2);
+        bytes.extend_from_slice(&self.main.to_be_bytes());
         bytes.push(SEPARATOR);
         bytes.extend_from_slice(&self.sub.to_be_bytes());
         if self.is_deletion {

@@ -1,7 +1,7 @@
 //! A snapshot of etcd: its database, followed by the SHA-256 of it.
 
 use std::fs::File;
-use std::io::{self, Read, Seek};
+use std::io::{self, Cursor, Read, Seek, Take};
 use std::path::Path;
 
 use crc32c::crc32c_append;
@@ -81,12 +81,10 @@ pub(crate) fn verify(path: &Path) -> Result<bool, MigrateError> {
         return Ok(false);
     }
     let bar = progress::of_bytes("verifying", length);
-    let mut file = File::open(path).map_err(&failed)?;
-    let found = checksum(&mut file, length - SHA256_OUTPUT_LEN as u64, |bytes| {
-        bar.inc(bytes);
-        Ok(())
-    })
-    .map_err(&failed)?;
+    let (found, mut file) = File::open(path)
+        .and_then(|file| SummedDatabase::new(file, length - SHA256_OUTPUT_LEN as u64))
+        .and_then(|database| database.finish(|bytes| bar.inc(bytes)))
+        .map_err(&failed)?;
     bar.finish_and_clear();
     let mut expected = [0; SHA256_OUTPUT_LEN];
     file.read_exact(&mut expected).map_err(&failed)?;
@@ -97,23 +95,50 @@ pub(crate) fn verify(path: &Path) -> Result<bool, MigrateError> {
     Ok(true)
 }
 
-/// Reads the first `length` bytes of a snapshot, and returns the checksum that should follow them.
-/// Calls `on_read` with the length of each part.
-pub(crate) fn checksum(
-    file: &mut File,
-    length: u64,
-    on_read: impl Fn(u64) -> io::Result<()>,
-) -> io::Result<Digest> {
-    file.rewind()?;
-    let mut context = Context::new(&SHA256);
-    let mut buffer = vec![0; 1 << 20];
-    let mut left = length;
-    while left > 0 {
-        let part = left.min(buffer.len() as u64) as usize;
-        file.read_exact(&mut buffer[..part])?;
-        context.update(&buffer[..part]);
-        left -= part as u64;
-        on_read(part as u64)?;
+/// Reads a database, and then the checksum that makes it a snapshot.
+pub struct SummedDatabase {
+    database: Take<File>,
+    context: Context,
+    /// The unread bytes of the checksum, once the database is read.
+    checksum: Option<Cursor<Digest>>,
+    /// The length of the database, without the checksum.
+    pub database_bytes: u64,
+}
+
+impl SummedDatabase {
+    /// Starts to read the first `database_bytes` of a file.
+    pub(crate) fn new(mut file: File, database_bytes: u64) -> io::Result<Self> {
+        file.rewind()?;
+        Ok(Self {
+            database: file.take(database_bytes),
+            context: Context::new(&SHA256),
+            checksum: None,
+            database_bytes,
+        })
     }
-    Ok(context.finish())
+
+    /// Reads the rest of the database, and calls `on_read` with the length of each part. Returns the
+    /// checksum, and the file at the end of the database.
+    pub(crate) fn finish(mut self, on_read: impl Fn(u64)) -> io::Result<(Digest, File)> {
+        let mut buffer = vec![0; 256 << 10];
+        while self.database.limit() > 0 {
+            on_read(self.read(&mut buffer)? as u64);
+        }
+        Ok((self.context.finish(), self.database.into_inner()))
+    }
+}
+
+impl Read for SummedDatabase {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.database.limit() == 0 {
+            let finish = || Cursor::new(self.context.clone().finish());
+            return self.checksum.get_or_insert_with(finish).read(buffer);
+        }
+        let count = self.database.read(buffer)?;
+        if count == 0 && !buffer.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.context.update(&buffer[..count]);
+        Ok(count)
+    }
 }

@@ -4,10 +4,9 @@
 use std::io;
 use std::ops::ControlFlow;
 
-use prost::Message;
 use varve_engine::backend::Direction;
 use varve_engine::mvcc::{EventLimits, Revision, View};
-use varve_etcd_api::KeyValue;
+use varve_etcd_api::protobuf::key_value;
 use varve_types::{EventKind, KeyRange, KeyValueRef};
 
 use super::ExportJob;
@@ -20,6 +19,8 @@ use crate::etcd::{ChangeKey, bucket};
 const STEP_BYTES: usize = 2 << 20;
 /// Estimated memory overhead in bytes of each key in the sort buffer.
 const KEY_OVERHEAD: usize = 64;
+/// The number of changes between two updates of the progress bar, each of which reads the clock.
+const PROGRESS_STEP: u64 = 256;
 
 /// Writes the bucket. Returns the number of changes.
 pub(super) fn write(view: &View, writer: &mut BoltWriter, job: &ExportJob<'_>) -> Result<u64> {
@@ -28,6 +29,7 @@ pub(super) fn write(view: &View, writer: &mut BoltWriter, job: &ExportJob<'_>) -
         bucket: writer.bucket(bucket::KEY),
         last: Revision::default(),
         count: 0,
+        value: Vec::new(),
         job,
     };
     let failed = job.failed();
@@ -97,13 +99,14 @@ struct Changes<'w> {
     bucket: BucketWriter<'w>,
     last: Revision,
     count: u64,
+    /// A reusable buffer for an encoded change.
+    value: Vec<u8>,
     job: &'w ExportJob<'w>,
 }
 
 impl Changes<'_> {
     fn push(&mut self, kind: EventKind, kv: &KeyValueRef<'_>) -> io::Result<()> {
         self.job.check()?;
-        self.job.bar.inc(1);
         self.last = if self.last.main == kv.mod_revision {
             Revision {
                 sub: self.last.sub + 1,
@@ -113,6 +116,9 @@ impl Changes<'_> {
             Revision::first_of(kv.mod_revision)
         };
         self.count += 1;
+        if self.count.is_multiple_of(PROGRESS_STEP) {
+            self.job.bar.set_position(self.count);
+        }
         let key = ChangeKey {
             main: self.last.main,
             sub: self.last.sub.into(),
@@ -125,7 +131,8 @@ impl Changes<'_> {
             },
             EventKind::Put => *kv,
         };
-        let value = KeyValue::from(value).encode_to_vec();
-        self.bucket.put(&key.encode(), &value)
+        self.value.clear();
+        key_value(value, &mut self.value);
+        self.bucket.put(&key.encode(), &self.value)
     }
 }

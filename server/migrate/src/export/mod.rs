@@ -23,7 +23,7 @@ use crate::bbolt::BoltWriter;
 use crate::error::{MigrateError, io_failed};
 use crate::etcd::members::{ConfState, Member};
 use crate::etcd::messages::{Lease, Role, User};
-use crate::etcd::snapshot::checksum;
+use crate::etcd::snapshot::SummedDatabase;
 use crate::etcd::{ChangeKey, bucket};
 use crate::new_member::put_in_place;
 use crate::output::{Target, open_stream};
@@ -134,19 +134,25 @@ fn write_file(view: &View, directory: &Path, path: &Path) -> Result<(File, u64),
         go_on: &|| true,
         bar: progress::of_changes("exporting", keys + revisions.unsigned_abs()),
     };
-    job.write(view, file)
+    let (database, changes) = job.write(view, file)?;
+    let append_checksum = || {
+        let (checksum, mut file) = database.finish(|_| ())?;
+        file.write_all(checksum.as_ref())?;
+        file.rewind()?;
+        Ok(file)
+    };
+    Ok((append_checksum().map_err(job.failed())?, changes))
 }
 
-/// Writes a snapshot of `view` in etcd's format, with the SHA-256 at its end. Returns the file,
-/// rewound and not synced. The file is in `directory` but has no name, so a crash leaves nothing
-/// behind.
+/// Returns a snapshot of `view` in etcd's format. Its database is written to a file in `directory`,
+/// which has no name, so a crash leaves nothing behind.
 ///
 /// Calls `go_on` for each key, and fails once that returns false.
 pub fn export_view(
     view: &View,
     directory: &Path,
     go_on: &dyn Fn() -> bool,
-) -> Result<File, MigrateError> {
+) -> Result<SummedDatabase, MigrateError> {
     let bar = ProgressBar::hidden();
     let job = ExportJob {
         directory,
@@ -167,21 +173,17 @@ struct ExportJob<'j> {
 }
 
 impl ExportJob<'_> {
-    /// Writes the snapshot into an empty file. Returns the file, rewound, and the number of changes.
-    fn write(&self, view: &View, file: File) -> Result<(File, u64), MigrateError> {
+    /// Writes the database into an empty file. Returns it, and the number of changes.
+    fn write(&self, view: &View, file: File) -> Result<(SummedDatabase, u64), MigrateError> {
         let failed = self.failed();
         let mut writer = BoltWriter::new(file).map_err(&failed)?;
         let changes = changes::write(view, &mut writer, self)?;
         for (name, entries) in small_buckets(view)? {
             write_bucket(&mut writer, name, entries).map_err(&failed)?;
         }
-        let (mut file, length) = writer.finish().map_err(&failed)?;
-        checksum(&mut file, length, |_| self.check())
-            .and_then(|checksum| file.write_all(checksum.as_ref()))
-            .and_then(|()| file.rewind())
-            .map_err(&failed)?;
+        let (file, length) = writer.finish().map_err(&failed)?;
         self.bar.finish_and_clear();
-        Ok((file, changes))
+        Ok((SummedDatabase::new(file, length).map_err(&failed)?, changes))
     }
 
     /// Fails if the caller has cancelled the export.

@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 use std::collections::HashMap;
-use std::fmt::Write as _;
+use std::io::Write as _;
 use std::time::SystemTime;
 
 use jiff::Timestamp;
+use serde::Serialize;
 
 use super::node::{TreeNode, is_in};
 
@@ -36,60 +37,67 @@ pub(super) struct NodeChange {
 impl NodeChange {
     /// Returns the change as a line of JSON.
     pub(super) fn line(&self, times: &Times) -> Vec<u8> {
-        let mut out = format!("{{\"action\":\"{}\",\"node\":", self.action);
+        let mut out = format!("{{\"action\":\"{}\",\"node\":", self.action).into_bytes();
         put_start(&mut out, &self.node, times);
         put_end(&mut out, &self.node);
         if let Some(prev) = &self.prev {
-            out.push_str(",\"prevNode\":");
+            out.extend_from_slice(b",\"prevNode\":");
             put_start(&mut out, prev, times);
             put_end(&mut out, prev);
         }
-        out.push_str("}\n");
-        out.into_bytes()
+        out.extend_from_slice(b"}\n");
+        out
     }
 }
 
 /// Returns the reply to a get, or `None` if it has more than `max_bytes`. `nodes` comes from
 /// [`super::node::list`].
 pub(super) fn listing(nodes: &[TreeNode], times: &Times, max_bytes: usize) -> Option<Vec<u8>> {
-    let mut out = "{\"action\":\"get\",\"node\":".to_owned();
+    let mut out = Vec::with_capacity(nodes.iter().map(likely_bytes).sum::<usize>().min(max_bytes));
+    out.extend_from_slice(b"{\"action\":\"get\",\"node\":");
     put_nodes(&mut out, nodes, times, max_bytes);
-    out.push_str("}\n");
-    (out.len() <= max_bytes).then(|| out.into_bytes())
+    out.extend_from_slice(b"}\n");
+    (out.len() <= max_bytes).then_some(out)
+}
+
+/// Returns the length of a node's JSON if few of its characters need an escape.
+fn likely_bytes(node: &TreeNode) -> usize {
+    let text = node.path.len() + node.value.as_ref().map_or(0, Vec::len);
+    text + text / 4 + 96
 }
 
 /// Writes v2 keys and directories as JSON, each directory before its content. Does not recurse,
 /// because clients choose the depth of the tree. Stops when the text exceeds `max_bytes`.
-fn put_nodes(out: &mut String, nodes: &[TreeNode], times: &Times, max_bytes: usize) {
+fn put_nodes(out: &mut Vec<u8>, nodes: &[TreeNode], times: &Times, max_bytes: usize) {
     let mut open: Vec<&TreeNode> = Vec::new();
     for (number, node) in nodes.iter().enumerate() {
         if out.len() > max_bytes {
             return;
         }
         while let Some(directory) = open.pop_if(|open| !is_in(&node.path, &open.path)) {
-            out.push(']');
+            out.push(b']');
             put_end(out, directory);
         }
-        if out.ends_with('}') {
-            out.push(',');
+        if out.ends_with(b"}") {
+            out.push(b',');
         }
         put_start(out, node, times);
         match nodes.get(number + 1) {
             Some(next) if is_in(&next.path, &node.path) => {
-                out.push_str("\"nodes\":[");
+                out.extend_from_slice(b"\"nodes\":[");
                 open.push(node);
             }
             _ => put_end(out, node),
         }
     }
     while let Some(directory) = open.pop() {
-        out.push(']');
+        out.push(b']');
         put_end(out, directory);
     }
 }
 
-fn put_start(out: &mut String, node: &TreeNode, times: &Times) {
-    out.push('{');
+fn put_start(out: &mut Vec<u8>, node: &TreeNode, times: &Times) {
+    out.push(b'{');
     if !node.path.is_empty() {
         put_string(out, "key", &node.path);
     }
@@ -97,7 +105,7 @@ fn put_start(out: &mut String, node: &TreeNode, times: &Times) {
         put_string(out, "value", value);
     }
     if node.is_dir {
-        out.push_str("\"dir\":true,");
+        out.extend_from_slice(b"\"dir\":true,");
     }
     if let Some(end) = times.get(&node.lease) {
         let _ = write!(out, "\"expiration\":\"{}\",", utc(end.at));
@@ -108,30 +116,39 @@ fn put_start(out: &mut String, node: &TreeNode, times: &Times) {
 }
 
 /// Writes `modifiedIndex` and `createdIndex`, except for the root directory, which has neither.
-fn put_end(out: &mut String, node: &TreeNode) {
+fn put_end(out: &mut Vec<u8>, node: &TreeNode) {
     for (name, index) in [
         ("modifiedIndex", node.modified),
         ("createdIndex", node.created),
     ] {
         if index > 0 {
-            if out.ends_with(']') {
-                out.push(',');
+            if out.ends_with(b"]") {
+                out.push(b',');
             }
-            let _ = write!(out, "\"{name}\":{index},");
+            put_field(out, name, &index);
         }
     }
-    if out.ends_with(',') {
+    if out.ends_with(b",") {
         out.pop();
     }
-    out.push('}');
+    out.push(b'}');
 }
 
 /// Writes a field with bytes as its text. Invalid UTF-8 becomes U+FFFD.
-fn put_string(out: &mut String, name: &str, bytes: &[u8]) {
+fn put_string(out: &mut Vec<u8>, name: &str, bytes: &[u8]) {
     // The check of valid text is much faster than the search for invalid bytes.
     let text = str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::from);
-    let quoted = serde_json::to_string(&text).unwrap_or_default();
-    out.extend(["\"", name, "\":", &quoted, ","]);
+    put_field(out, name, &text);
+}
+
+#[inline]
+fn put_field(out: &mut Vec<u8>, name: &str, value: &impl Serialize) {
+    out.push(b'"');
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(b"\":");
+    // Writing a text or a number into memory cannot fail.
+    let _ = serde_json::to_writer(&mut *out, value);
+    out.push(b',');
 }
 
 #[cfg(test)]

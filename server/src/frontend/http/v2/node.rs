@@ -4,6 +4,7 @@
 //! implicitly because keys start with `/a/`. If there is a key `/a` too, the directory hides it.
 //! Keys without a slash at the start, or with two in a row, are not in the tree.
 
+use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
 use varve_engine::mvcc::MvccError;
@@ -214,6 +215,13 @@ pub(super) fn is_in(path: &[u8], directory: &[u8]) -> bool {
         .is_some_and(|rest| rest.starts_with(b"/"))
 }
 
+/// Compares as if a slash came before all other bytes, so that `a/b` follows `a` and not `a-b`.
+fn compare_paths(one: &[u8], other: &[u8]) -> Ordering {
+    let same = one.iter().zip(other).take_while(|(a, b)| a == b).count();
+    let rank = |path: &[u8]| path.get(same).map(|byte| (*byte != b'/', *byte));
+    rank(one).cmp(&rank(other))
+}
+
 /// Sorts the content of `top`, adds its implicit directories, and drops the files that a directory
 /// hides. Returns `None` if the budget does not suffice: one key can imply hundreds of directories.
 fn in_order(
@@ -221,10 +229,9 @@ fn in_order(
     mut nodes: Vec<TreeNode>,
     mut budget: ListBudget,
 ) -> Option<Vec<TreeNode>> {
-    // A slash sorts before all other bytes, so that `a/b` follows `a` and not `a-b`.
-    let rank = |byte: &u8| (*byte != b'/', *byte);
-    nodes.sort_by(|a, b| a.path.iter().map(rank).cmp(b.path.iter().map(rank)));
-    let mut sorted = vec![top];
+    nodes.sort_by(|a, b| compare_paths(&a.path, &b.path));
+    let mut sorted = Vec::with_capacity(1 + nodes.len());
+    sorted.push(top);
     // The ancestors of the last node, as indexes into `sorted`.
     let mut open = vec![0];
     for node in nodes {
@@ -246,8 +253,8 @@ fn in_order(
             sorted[last] = implicit(&sorted[last].path);
         }
         let depth = sorted[last].path.len();
-        let parts = ancestry(&node.path).filter(|part| part.len() > depth);
-        for part in parts.filter(|part| part.len() < node.path.len()) {
+        let slashes = (depth + 1..node.path.len()).filter(|at| node.path[*at] == b'/');
+        for part in slashes.map(|end| &node.path[..end]) {
             if !budget.spend(part.len() + NODE_BYTES) {
                 return None;
             }
