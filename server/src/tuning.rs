@@ -401,6 +401,9 @@ pub(crate) const BLOCKING_THREAD_MEMORY_BYTES: usize = 32 << 20;
 /// Maximum number of threads that fetch values from the disk or transfer snapshots.
 pub(crate) const MAX_WAITING_THREADS: usize = 64;
 
+/// Maximum number of times that a connection is polled in a row because it has woken itself.
+pub(crate) const MAX_POLLS_IN_A_ROW: usize = 4;
+
 /// Maximum number of keys in a range scan that runs inline on a network thread, without first
 /// moving that thread's other tasks to another thread. The keys must be in memory.
 pub(crate) const SHORT_SCAN_KEYS: usize = 256;

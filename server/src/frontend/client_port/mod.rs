@@ -4,7 +4,7 @@
 mod no_grpc;
 
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -23,6 +23,7 @@ use crate::frontend::http;
 use crate::net::admission::Admission;
 use crate::net::socket::{Arrivals, set_options};
 use crate::net::tls::{self, Acceptor};
+use crate::runtime::repoll::repolled;
 use crate::service::Service;
 use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::metrics::{OpenGuard, add};
@@ -214,7 +215,8 @@ impl ClientPort {
             protocols => protocols == Protocols::Http,
         };
         if is_http {
-            http::serve(Arc::clone(&self.service), stream, self.port, user).await;
+            let service = Arc::clone(&self.service);
+            repolled(pin!(http::serve(service, stream, self.port, user))).await;
         } else {
             let limit = Arc::clone(&self.log_limit);
             Connection::new(&self.service, stream, slot, limit, user)
@@ -245,7 +247,7 @@ impl ClientPort {
             slot,
             peer,
         };
-        frontend(client).await;
+        repolled(frontend(client).as_mut()).await;
         Ok(())
     }
 }
