@@ -25,10 +25,10 @@ use std::ops::{Bound, ControlFlow};
 use varve_types::ApiError;
 
 use super::budget::StepBudget;
-use super::damage::LOST;
+use super::damage::{LOST, unless_damaged};
 use super::deletion::Remains;
 use super::entries::{
-    decode, decode_change, has_all_metadata, peek_scan, revision_of, whole_unless,
+    decode, decode_change, has_all_metadata, peek_scan, revision_of, scan, whole_unless,
 };
 use super::error::{MvccError, Result};
 use super::keys::{LogKey, Revision};
@@ -38,7 +38,7 @@ use super::state::MvccState;
 use super::times::drop_marks;
 use super::write::BatchWriter;
 use super::{DEAD, UNDO_LOG};
-use crate::backend::{Bounds, Direction, Read};
+use crate::backend::{ALL_KEYS, Bounds, Direction, Read};
 use crate::layered::Put;
 
 /// Makes `revision` the compacted revision.
@@ -148,6 +148,25 @@ fn remove_tombstones(batch: &mut StoredBatch<'_>, tombstones: &[Tombstone]) -> R
     Ok(())
 }
 
+/// Finds the tombstones of lost changes, which do not name their keys. Reads all of DEAD.
+#[cold]
+fn add_tombstones_up_to(read: &dyn Read, last: Revision, found: &mut Vec<Tombstone>) -> Result<()> {
+    scan(
+        read,
+        DEAD,
+        ALL_KEYS,
+        Direction::Forward,
+        &mut |key, bytes| {
+            let revision = decode(DEAD, key, bytes)?.modified;
+            if revision <= last {
+                let key = key.to_vec();
+                found.push(Tombstone { key, revision });
+            }
+            Ok(ControlFlow::Continue(()))
+        },
+    )
+}
+
 /// Removes UNDO_LOG entries below `kept` (the first phase of a compaction) and counts them. Returns
 /// whether all are gone.
 fn drop_below(
@@ -161,6 +180,7 @@ fn drop_below(
     let mut tombstones = Vec::new();
     let mut last: Option<LogKey> = None;
     let mut done = true;
+    let mut last_lost = None;
     let read: &dyn Read = &**batch;
     peek_scan(
         read,
@@ -175,6 +195,9 @@ fn drop_below(
             let revision = revision_of(key)?;
             budget.spend(key.len() + found.length);
             last = Some(revision.log_key());
+            if found.length == LOST.len() {
+                last_lost = Some(revision);
+            }
             let is_long_put = !found.is_whole() && LogEntry::is_put(&found.bytes);
             if is_long_put || found.length == LOST.len() {
                 return Ok(ControlFlow::Continue(()));
@@ -191,6 +214,9 @@ fn drop_below(
             Ok(ControlFlow::Continue(()))
         },
     )?;
+    if let Some(last) = last_lost {
+        unless_damaged(add_tombstones_up_to(read, last, &mut tombstones))?;
+    }
     remove_tombstones(batch, &tombstones)?;
     if let Some(last) = last {
         *removed += batch.delete_range(UNDO_LOG, (Bound::Unbounded, Bound::Included(&last)))?;

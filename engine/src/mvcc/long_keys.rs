@@ -167,6 +167,10 @@ fn bound_below<'k>(chunk: &[u8], bound: Bound<&'k [u8]>) -> Bound<&'k [u8]> {
     }
 }
 
+fn unknown_end() -> BackendError {
+    BackendError::corrupt("long keys", "their last page cannot be read")
+}
+
 /// Reads the number of a trie node, which must be at least `least`.
 fn node_of(bytes: Option<&[u8]>, least: u64) -> Result<u64> {
     let node = bytes.and_then(|bytes| bytes.try_into().ok());
@@ -228,6 +232,16 @@ impl<S: Deref<Target: Read>> LongKeys<S> {
             rest = &rest[CHUNK_BYTES..];
         }
         Ok((node, rest))
+    }
+
+    /// Returns the key of the trie's entry that has the value of `key`, if that exists.
+    fn entry_for(&self, tree: TreeId, key: &[u8]) -> Result<Vec<u8>> {
+        let (node, rest) = self.descend(tree, key)?;
+        // A replayed put could not add the nodes of such a key, so it may exist.
+        if tree == LATEST && rest.len() > CHUNK_BYTES && self.last_node == Some(UNKNOWN_NODE) {
+            return Err(unknown_end());
+        }
+        Ok(entry_of(node, rest))
     }
 
     /// Finds the first key at or after `start`, and returns its part below `node`.
@@ -361,16 +375,14 @@ impl<S: Deref<Target: Read>> Read for LongKeys<S> {
         if !is_long(key) {
             return self.stored.get(tree, key);
         }
-        let (node, rest) = self.descend(tree, key)?;
-        self.stored.get(TRIE, &entry_of(node, rest))
+        self.stored.get(TRIE, &self.entry_for(tree, key)?)
     }
 
     fn peek(&self, tree: TreeId, key: &[u8]) -> Result<Option<Peek<'_>>> {
         if !is_long(key) {
             return self.stored.peek(tree, key);
         }
-        let (node, rest) = self.descend(tree, key)?;
-        self.stored.peek(TRIE, &entry_of(node, rest))
+        self.stored.peek(TRIE, &self.entry_for(tree, key)?)
     }
 
     fn scan(
@@ -426,8 +438,11 @@ impl LongKeys<LayeredBatch<'_>> {
                 return Ok(false);
             };
             let existed = self.remove(child, &rest[CHUNK_BYTES..])?;
-            if self.seek(child, Unbounded, Direction::Forward)?.is_some() {
-                return Ok(existed);
+            match self.seek(child, Unbounded, Direction::Forward) {
+                Ok(None) => {}
+                // A damaged page may hold other keys below the link.
+                Err(error) if error.is_damage() => return Ok(existed),
+                other => return other.map(|_| existed),
             }
         }
         self.stored.delete(TRIE, &entry_of(node, rest))
@@ -475,8 +490,7 @@ impl LongKeys<LayeredBatch<'_>> {
         let (mut node, mut rest) = self.descend(tree, key)?;
         while rest.len() > CHUNK_BYTES {
             let child = self.last_node.map_or(Some(0), |last| last.checked_add(1));
-            let lost = || BackendError::corrupt("long keys", "their last page cannot be read");
-            let child = child.ok_or_else(lost)?;
+            let child = child.ok_or_else(unknown_end)?;
             let child = *self.last_node.insert(child.max(MAX_TREES as u64));
             let link = entry_of(node, rest);
             self.stored.put(TRIE, &link, &child.to_be_bytes())?;

@@ -258,8 +258,12 @@ impl Way<'_, '_> {
     fn mark(&mut self, key: &[u8]) -> Result<()> {
         // A damaged value does not suffice: lists of keys and compares still read the fields before it.
         let found = unless_damaged(self.writer.batch.peek(LATEST, key))?;
-        if found.is_none_or(|found| found.is_some_and(|it| it.length == LOST.len())) {
-            return Ok(());
+        match found.map(|found| found.map(|it| it.length)) {
+            // No damaged page may name a new long key, so lists and a rescue need the note.
+            None if long_keys::is_long(key) => return self.writer.note_mark(key),
+            None => return Ok(()),
+            Some(Some(length)) if length == LOST.len() => return Ok(()),
+            Some(_) => {}
         }
         tracing::error!(
             "key \"{}\" is lost: its last write needs damaged data",

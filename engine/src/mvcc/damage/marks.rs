@@ -3,21 +3,21 @@
 //! A marked key may exist or not, so a count of a range fails if it has one. META has a record with each marked
 //! key, so that a count need not search its range.
 //!
-//! A key that is written again begins a new life. Its change is a lost entry, so that no read of an older
-//! revision takes the key for absent. A deletion first writes the key in that way.
+//! A key that is put again begins a new life. The change of that put, or of a deletion, is a lost entry, so that
+//! no read of an older revision takes the key for absent.
 
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 
-use varve_types::{KeyRange, KeyValue, PutRequest};
+use varve_types::{Action, KeyRange, KeyValue, PutRequest};
 
 use super::{LOST, check_not_lost};
 use crate::backend::{DamageLog, Direction, Read, break_if, first_key};
-use crate::mvcc::deletion::Survey;
 use crate::mvcc::entries::{decode, has_metadata, peek, put_meta, scan};
 use crate::mvcc::error::{MvccError, Result};
+use crate::mvcc::events::event_of;
 use crate::mvcc::hash::{known_hash, value_hash};
-use crate::mvcc::keys::MARKED;
-use crate::mvcc::record::NewVersion;
+use crate::mvcc::keys::{MARKED, Revision};
+use crate::mvcc::record::{ChangeKind, NewVersion};
 use crate::mvcc::reply::ReplyBudget;
 use crate::mvcc::usage::entry_bytes;
 use crate::mvcc::write::{BatchWriter, Special};
@@ -42,6 +42,15 @@ fn name_of(key: &[u8]) -> Vec<u8> {
 /// Fails if a key of `range` is marked.
 pub(in crate::mvcc) fn check_unmarked(read: &dyn Read, range: KeyRange<'_>) -> Result<()> {
     each_marked(read, range, &mut |key| check_not_lost(LATEST, key, LOST))
+}
+
+pub(super) fn marked_keys(read: &dyn Read, range: KeyRange<'_>) -> Result<Vec<Vec<u8>>> {
+    let mut keys = Vec::new();
+    each_marked(read, range, &mut |key| {
+        keys.push(key.to_vec());
+        Ok(())
+    })?;
+    Ok(keys)
 }
 
 /// Returns whether any key is marked.
@@ -71,7 +80,7 @@ fn each_marked(
     let bounds = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
     scan(read, META, bounds, Direction::Forward, &mut |name, key| {
         if range.contains(key) {
-            visit(key)?;
+            return visit(key).map(ControlFlow::Continue);
         }
         // Keys with the same beginning are in no order. Any other key lies beyond the range.
         Ok(break_if(key.len() <= NAMED_BYTES && *name != start))
@@ -81,8 +90,13 @@ fn each_marked(
 impl BatchWriter<'_> {
     /// Replaces the record of `key` by a mark.
     pub(super) fn put_mark(&mut self, key: &[u8]) -> Result<()> {
-        self.state.has_marks = true;
         self.batch.put(LATEST, key, LOST)?;
+        self.note_mark(key)
+    }
+
+    /// Notes that `key` is marked.
+    pub(super) fn note_mark(&mut self, key: &[u8]) -> Result<()> {
+        self.state.has_marks = true;
         put_meta(self.batch.stored_mut(), &name_of(key), key)
     }
 
@@ -117,51 +131,58 @@ impl BatchWriter<'_> {
         budget: &mut ReplyBudget,
     ) -> Result<Option<KeyValue>> {
         let revision = self.next_revision();
-        self.batch.delete(LATEST, put.key)?;
-        self.batch.delete(META, &name_of(put.key))?;
-        self.state.has_marks = has_marks(&*self.batch)?;
+        self.remove_mark(put.key)?;
         // Without a predecessor, the new version would claim that the key never existed before.
-        if self.batch.peek(DEAD, put.key)?.is_none() {
-            let tombstone = NewVersion {
-                modified: revision.previous(),
-                live: None,
-            };
-            let mut record = Vec::new();
-            let encoded = tombstone.encode(None, &mut record);
-            encoded.ok_or_else(|| MvccError::damaged(DEAD, put.key, "invalid anchors"))?;
-            self.batch.put(DEAD, put.key, &record)?;
-        }
+        self.put_tombstone(put.key, revision.previous())?;
         self.write_version(put, special, budget)?;
         self.batch.put(UNDO_LOG, &revision.log_key(), LOST)?;
         Ok(None)
     }
 
-    /// Replaces the marks in `range` by empty values, which the caller deletes in the same revision.
+    /// Deletes the marked keys of `range`. Their events have no previous value.
     #[cold]
-    pub(in crate::mvcc) fn revive_marked(&mut self, range: KeyRange<'_>) -> Result<()> {
+    pub(in crate::mvcc) fn delete_marks(
+        &mut self,
+        range: KeyRange<'_>,
+        action: Action,
+    ) -> Result<()> {
         if self.keeps_marks {
             return check_unmarked(&*self.batch, range);
         }
-        let mut keys = Vec::new();
-        each_marked(&*self.batch, range, &mut |key| {
-            keys.push(key.to_vec());
-            Ok(())
-        })?;
-        for key in &keys {
-            self.survey = Survey::default();
-            let main = self.next_revision().main;
+        for key in &marked_keys(&*self.batch, range)? {
+            let revision = self.next_revision();
+            self.remove_mark(key)?;
+            self.put_tombstone(key, revision)?;
+            self.batch.put(UNDO_LOG, &revision.log_key(), LOST)?;
+            self.changes += 1;
             if let Some(collector) = &mut self.collector {
-                collector.skip(main);
+                let event = event_of(ChangeKind::Delete, action, key, revision, None, None);
+                collector.push(revision.sub, &event);
             }
-            let budget = &mut ReplyBudget::new(&self.state, false, 0);
-            self.replace_mark(&PutRequest::new(key, b""), Special::default(), budget)?;
         }
         Ok(())
+    }
+
+    fn remove_mark(&mut self, key: &[u8]) -> Result<()> {
+        self.batch.delete(LATEST, key)?;
+        self.batch.delete(META, &name_of(key))?;
+        self.state.has_marks = has_marks(&*self.batch)?;
+        Ok(())
+    }
+
+    /// Puts a tombstone that begins the history of `key`.
+    fn put_tombstone(&mut self, key: &[u8], modified: Revision) -> Result<()> {
+        let mut record = Vec::new();
+        let live = None;
+        let encoded = NewVersion { modified, live }.encode(None, &mut record);
+        encoded.ok_or_else(|| MvccError::damaged(DEAD, key, "invalid anchors"))?;
+        Ok(self.batch.put(DEAD, key, &record)?)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::sync::Arc;
 
     use super::*;
@@ -178,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_fails_exactly_if_its_range_has_a_marked_key() {
+    fn exactly_the_marked_keys_of_a_range_are_found() {
         let random = &mut Random::new(1);
         for _ in 0..200 {
             let store = LayeredStore::from(Arc::new(Memory::new()));
@@ -191,8 +212,11 @@ mod tests {
                 let [first, end] = [(); 2].map(|()| key(random));
                 let between = KeyRange::Between(&first, &end);
                 for range in [KeyRange::One(&first), KeyRange::From(&first), between] {
-                    let has_mark = marked.iter().any(|key| range.contains(key));
-                    assert_eq!(check_unmarked(&*batch, range).is_err(), has_mark);
+                    let within = marked.iter().filter(|key| range.contains(key));
+                    let expected = BTreeSet::from_iter(within.cloned());
+                    let found = marked_keys(&*batch, range).unwrap();
+                    assert_eq!(BTreeSet::from_iter(found), expected);
+                    assert_eq!(check_unmarked(&*batch, range).is_ok(), expected.is_empty());
                 }
             }
         }

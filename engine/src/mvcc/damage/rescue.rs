@@ -6,10 +6,11 @@
 use std::ops::ControlFlow;
 
 use varve_types::{
-    Action, Command, CompactionRequest, EventKind, EventRef, KeyValueRef, LeaseGrantRequest,
-    MAX_LEASE_TTL,
+    Action, Command, CompactionRequest, EventKind, EventRef, KeyRange, KeyValueRef,
+    LeaseGrantRequest, MAX_LEASE_TTL,
 };
 
+use super::marks::marked_keys;
 use super::unless_damaged;
 use crate::backend::{ALL_KEYS, Applied, Direction, Listed, break_on_error};
 use crate::layered::Loss;
@@ -105,6 +106,9 @@ impl Store {
             losses.push(Loss::LongKeys);
         }
         let view = self.view();
+        names.extend(marked_keys(view.read(), KeyRange::From(b""))?);
+        names.sort_unstable();
+        names.dedup();
         let mut keys = Vec::new();
         for key in names {
             let revision = peek(view.read(), LATEST, &key, has_fields).and_then(|found| {

@@ -86,11 +86,11 @@ impl BatchWriter<'_> {
         budget: &mut ReplyBudget,
     ) -> Result<DeleteRangeResponse> {
         self.counts.deletions += 1;
+        let first_sub = self.changes;
         if self.state.has_marks && !prev_kv {
-            self.revive_marked(range)?;
+            self.delete_marks(range, action)?;
         }
         let prev_kv = prev_kv && budget.wanted;
-        let first_sub = self.changes;
         let mut prev_kvs = Vec::new();
         let mut keep = |key: &[u8], record: &VersionRecord<'_>| {
             prev_kvs.extend(budget.keep(prev_kv, key, Some(record)));

@@ -302,7 +302,7 @@ fn a_replayed_condition_on_a_damaged_value_does_not_leave_the_former_fields_of_i
     }
 }
 
-/// Returns a directory whose replay marks the key `marked` as lost. That key existed at revision 3.
+/// Returns a directory whose replay marks the keys `marked` and `more` as lost. The first existed at revision 3.
 fn with_mark(kind: Kind) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let store = kind.open(dir.path());
@@ -311,7 +311,7 @@ fn with_mark(kind: Kind) -> tempfile::TempDir {
     store.apply(&command(b"marked", b"old")).unwrap();
     let store = store.reopened(kind, dir.path());
     let is_unchanged = Compare::equal(b"condition", CompareTarget::Value(&value));
-    (store.apply(&txn(vec![is_unchanged], vec![put(b"marked")]))).unwrap();
+    (store.apply(&txn(vec![is_unchanged], vec![put(b"marked"), put(b"more")]))).unwrap();
     let killed = copy_of(dir.path());
     pages::flip_within(&kind.store_file(killed.path()), &value);
     killed
@@ -337,6 +337,8 @@ fn after_a_put_or_deletion_of_a_lost_key_no_older_revision_takes_it_for_absent()
             assert_eq!(store.get(b"marked"), Err(Damaged));
             store.apply(&write).unwrap();
             assert_eq!(store.get(b"marked"), Ok(value));
+            let other = Command::DeleteRange(DeleteRangeRequest::key(b"more"));
+            store.apply(&other).unwrap();
             let view = store.view().unwrap();
             for (revision, keys_only) in [(3, false), (3, true), (4, false), (4, true)] {
                 let mut request = RangeRequest::new(b"m", b"n");

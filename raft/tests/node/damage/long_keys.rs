@@ -17,7 +17,7 @@ const VALUE_LENGTHS: [usize; 2] = [100, 3000];
 
 fn long_key(number: usize) -> Vec<u8> {
     let mut key = key(number);
-    key.resize(2100, b'L');
+    key.resize(3000, b'L');
     key
 }
 
@@ -85,6 +85,7 @@ fn a_long_key_with_a_damaged_value_can_be_overwritten_deleted_and_expired() {
                 store.apply(&command(b"other", b"")).unwrap();
                 store.compact();
                 assert!(store.has_snapshot(), "{value_length}, {short}, {left}");
+                store.view().unwrap().check().unwrap();
             }
         }
     }
@@ -127,6 +128,28 @@ fn no_replayed_write_of_a_short_key_is_dropped_because_a_leaf_of_long_keys_is_da
                 assert_eq!(store.get(&short), Ok(None));
             }
             assert_eq!(store.view().unwrap().revision(), revision);
+        }
+    }
+}
+
+#[test]
+fn a_replayed_put_of_a_new_long_key_is_applied_or_reported_whichever_leaf_is_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = filled(dir.path(), 3, 100);
+    let new = [b'A'; 3000];
+    store.apply(&command(&new, b"new")).unwrap();
+    let file = Kind::Member.store_file(dir.path());
+    for leaf in &pages::kinds(&file, Kind::Member.trees())["leaf of tree 7"] {
+        let killed = copy_of(dir.path());
+        pages::zero(&Kind::Member.store_file(killed.path()), *leaf);
+        let store = Kind::Member.open(killed.path());
+        let counted = store
+            .view()
+            .unwrap()
+            .count(KeyRange::Between(b"A", b"B"), 0);
+        match store.get(&new) {
+            Ok(value) => assert_eq!(value.unwrap(), b"new"),
+            Err(Damaged) => assert!(counted.unwrap_err().is_damage()),
         }
     }
 }
