@@ -408,6 +408,10 @@ pub(crate) const MAX_POLLS_IN_A_ROW: usize = 4;
 /// moving that thread's other tasks to another thread. The keys must be in memory.
 pub(crate) const SHORT_SCAN_KEYS: usize = 256;
 
+/// Maximum number of keys in the ranges of a transaction that runs inline on a network thread. With 256, a
+/// connection with 200 such transactions in flight made the writes of others ten times slower.
+pub(crate) const SHORT_TXN_KEYS: usize = 32;
+
 /// Maximum bytes of keys and values in a range scan that runs inline on a network thread, without
 /// first moving that thread's other tasks to another thread.
 pub(crate) const SHORT_SCAN_BYTES: usize = 256 << 10;

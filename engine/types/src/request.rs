@@ -323,6 +323,16 @@ impl<'a> TxnRequest<'a> {
         })
     }
 
+    /// Returns the number of compares and operations, in both branches and at any depth.
+    pub fn steps(&self) -> usize {
+        let ops = self.success.iter().chain(&self.failure);
+        let steps = ops.map(|op| match op {
+            RequestOp::Txn(txn) => 1 + txn.steps(),
+            RequestOp::Range(_) | RequestOp::Put(_) | RequestOp::DeleteRange(_) => 1,
+        });
+        self.compare.len() + steps.sum::<usize>()
+    }
+
     /// Whether a compare or an operation selects a range of keys, at any depth.
     pub fn names_ranges(&self) -> bool {
         let mut compares = self.compare.iter();

@@ -171,6 +171,7 @@ impl Out<WatchResponse> {
         let bytes = if let Some(framing) = self.framing {
             append_fields(&message, &mut events);
             (framing.write_prefix)(&mut events);
+            events.shrink_to_fit(); // the client is charged for the capacity
             events
         } else {
             message.events = watch_events(events.into()).map_err(WireError::internal)?;

@@ -14,7 +14,7 @@ use varve_types::{Command, KeyValueRef, RangeRequest, TxnRequest, TxnResponse};
 use super::{Answer, Guarded, Needs, Service, WriteOutcome, ask, cold};
 use crate::history::paging::ReplyProgress;
 use crate::telemetry::metrics::add;
-use crate::tuning::{SHORT_SCAN_BYTES, SHORT_SCAN_KEYS};
+use crate::tuning::{SHORT_SCAN_BYTES, SHORT_SCAN_KEYS, SHORT_TXN_KEYS};
 
 /// Size in bytes at which one chunk of a streamed range reply takes no further keys.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
@@ -89,13 +89,16 @@ impl Guarded {
         Ok((self.header(view.revision(), self.term()), reply))
     }
 
-    /// Answers a transaction without writes from a view that the client may read. Returns `None` if its
-    /// ranges need [`Guarded::read_long_txn`].
+    /// Answers a transaction without writes from a view that the client may read. Returns `None` if it
+    /// needs [`Guarded::read_long_txn`].
     pub(crate) fn read_short_txn(
         &self,
         view: &Arc<View>,
         txn: &TxnRequest<'_>,
     ) -> Result<Option<WriteOutcome>, WireError> {
+        if txn.steps() > SHORT_SCAN_KEYS {
+            return Ok(None);
+        }
         if !txn.names_ranges() {
             return self.read_txn(view, txn).map(Some);
         }
@@ -104,7 +107,7 @@ impl Guarded {
         }
         self.check_command(&Command::Txn(txn.clone()), 0)?;
         let limits = RangeLimits {
-            scanned: SHORT_SCAN_KEYS,
+            scanned: SHORT_TXN_KEYS,
             bytes: SHORT_SCAN_BYTES.min(self.memory.reply_bytes),
         };
         let reply = view.read_short_txn(txn, limits);
@@ -129,7 +132,7 @@ impl Guarded {
         }
     }
 
-    /// Answers a transaction that only reads, and includes key ranges, from the newest view. Its
+    /// Answers a transaction that only reads, but may read much, from the newest view. Its
     /// permit for a long read also serves as its memory reservation.
     pub(crate) async fn read_long_txn(
         &self,
