@@ -107,8 +107,9 @@ impl Core {
 
     /// Returns whether inputs are so frequent that they should wait for the core's thread, and share
     /// its turns.
-    pub(crate) fn is_busy(&self) -> bool {
-        self.write_rate.is_high() || self.replica.pending_reads() > 0
+    pub(crate) fn is_busy(&self, now: Instant) -> bool {
+        let has_batches = self.write_rate.is_high() && !self.polling.is_lone(now);
+        has_batches || self.replica.pending_reads() > 0
     }
 
     /// Measures the rate of the cluster's writes, once in each heartbeat interval.

@@ -1,13 +1,14 @@
 //! Runs the Raft event loop (the core), either on its own thread or on the caller's thread that
 //! also does the peer networking.
 //!
-//! Waking that thread costs as much as a turn of the core. So the log thread runs the turn for a
-//! completed write itself, unless the core is busy or polling (`papers/etcd-comparison.md`).
+//! Waking that thread costs as much as a turn of the core. So a client's thread runs the turn for its
+//! request itself, and the log thread that for a completed write, unless the core is busy or polling
+//! (`papers/etcd-comparison.md`).
 //!
 //! Invariants:
-//! 1. Only the core's thread waits for the core's lock. The log thread tries it once.
+//! 1. Only the core's thread waits for the core's lock. Other threads try it once.
 //! 2. The lock is held only during a turn, which waits for no disk.
-//! 3. If the log thread's turn leaves an input in the queue, or needs a tick sooner than the core's
+//! 3. If another thread's turn leaves an input in the queue, or needs a tick sooner than the core's
 //!    thread would wake, it wakes that thread.
 
 use std::panic::AssertUnwindSafe;
@@ -40,7 +41,7 @@ impl CoreSlot {
             return false;
         };
         let now = Instant::now();
-        let is_quiet = |it: &&Running| !it.core.is_busy() && !it.core.polling.pays(now);
+        let is_quiet = |it: &&Running| !it.core.is_busy(now) && !it.core.polling.pays(now);
         let Some(wakes_at) = slot.as_ref().filter(is_quiet).and_then(|it| it.wakes_at) else {
             return false;
         };
@@ -127,7 +128,7 @@ impl CoreTask {
     /// Returns whether inputs are so frequent that the calling thread should let other threads run
     /// before the next turn, which then has a larger batch.
     pub fn is_busy(&self) -> bool {
-        self.holds(Core::is_busy)
+        self.holds(|core| core.is_busy(Instant::now()))
     }
 
     /// Returns false if the core has exited, or if another thread is running it.

@@ -31,8 +31,8 @@ use crate::tuning::MAX_QUEUED_PEER_BYTES;
 /// A handle to a running [`Node`](crate::Node), for client connections and for the transport.
 /// Cheap to clone.
 ///
-/// Methods that take a [`Responder`] return at once. The answer comes later, from a thread of
-/// the node.
+/// Methods that take a [`Responder`] do not wait for the answer. It may come from any thread of the
+/// node, or from one that calls such a method. So the caller must hold no lock that a responder takes.
 #[derive(Clone)]
 pub struct NodeHandle {
     pub(crate) shared: Arc<Shared>,
@@ -77,7 +77,7 @@ impl NodeHandle {
             shared.proposal_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return proposal.responder.refuse(ApiError::TooManyRequests);
         }
-        shared.input(TurnInput::Propose(client, proposal));
+        shared.input_and_run(TurnInput::Propose(client, proposal));
     }
 
     /// Answers with a view for linearizable reads: it contains every write that any member
@@ -85,7 +85,7 @@ impl NodeHandle {
     pub fn read(&self, responder: Responder<ReadView>) {
         match self.read_alone() {
             Some(read) => responder.respond(Ok(read)),
-            None => self.shared.input(TurnInput::Read(responder)),
+            None => self.shared.input_and_run(TurnInput::Read(responder)),
         }
     }
 
@@ -104,7 +104,7 @@ impl NodeHandle {
     /// Renews leases if `renew` is set, and answers with the remaining time of each. The answer
     /// comes from the leader, after a quorum has recorded the keep-alives.
     pub fn leases(&self, ids: Vec<i64>, renew: bool, responder: Responder<Vec<LeaseTime>>) {
-        self.shared.input(TurnInput::Leases(LeaseRequest {
+        self.shared.input_and_run(TurnInput::Leases(LeaseRequest {
             renew,
             ids,
             responder,

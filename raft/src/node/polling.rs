@@ -1,9 +1,10 @@
 //! Decides whether the core and the applier poll their queues before they sleep.
 //!
 //! Polling saves the latency of a thread wake-up, but burns CPU time until the next input. It pays
-//! only for clients that wait for each answer from a fast disk and then send the next write.
-//! Polling stops under full load, with the slow syncs of a cloud volume, or when the client pauses
-//! (`papers/etcd-comparison.md`).
+//! only for several clients that wait for each answer from a fast disk and then send the next write.
+//! Polling stops under full load, with the slow syncs of a cloud volume, or when the clients pause
+//! (`papers/etcd-comparison.md`). The writes of a lone client form no batches, so its threads
+//! [run the core's turns](super::core_task) instead.
 
 use std::time::{Duration, Instant};
 
@@ -20,6 +21,8 @@ pub(crate) struct Polling {
     last: Option<Instant>,
     /// The number of proposals from other clients since the sampled client's last one.
     others: usize,
+    /// Whether there were any before that one.
+    had_others: bool,
     in_a_row: u32,
 }
 
@@ -44,12 +47,18 @@ impl Polling {
             client,
             last: Some(now),
             others: 0,
+            had_others: self.others > 0,
             in_a_row,
         };
     }
 
     pub(crate) fn pays(&self, now: Instant) -> bool {
-        self.in_a_row >= POLLING_PROPOSALS && self.is_in_time(now)
+        self.in_a_row >= POLLING_PROPOSALS && self.is_in_time(now) && !self.is_lone(now)
+    }
+
+    /// Returns whether the recent proposals came from one client, which waited for each answer.
+    pub(crate) fn is_lone(&self, now: Instant) -> bool {
+        self.in_a_row > 0 && self.others == 0 && !self.had_others && self.is_in_time(now)
     }
 
     fn is_in_time(&self, now: Instant) -> bool {
@@ -98,8 +107,10 @@ mod tests {
     }
 
     #[test]
-    fn busy_polling_is_enabled_only_if_clients_wait_for_each_reply_and_the_replies_are_fast() {
-        assert!(pays(1, 0, 400) && pays(4, 3, 500) && pays(32, 20, 900));
+    fn busy_polling_is_enabled_only_if_several_clients_wait_for_each_reply_and_the_replies_are_fast()
+     {
+        assert!(pays(2, 1, 400) && pays(4, 3, 500) && pays(32, 20, 900));
+        assert!(!pays(1, 0, 400), "a lone client");
         assert!(!pays(1, 1, 400) && !pays(4, 4, 500), "they do not wait");
         assert!(!pays(1, 0, 2_400) && !pays(100, 50, 5_000), "slow answers");
         assert!(!pays(2, 0, 1_000) && !pays(6, 0, 3_000), "2,000 a second");

@@ -255,8 +255,8 @@ impl SimNode {
         !self.parts.core.inputs.is_empty()
     }
 
-    pub(super) fn is_quiet(&self) -> bool {
-        !self.parts.core.is_busy()
+    pub(super) fn is_quiet(&self, now: Instant) -> bool {
+        !self.parts.core.is_busy(now)
     }
 
     pub(super) fn is_woken(&self) -> bool {

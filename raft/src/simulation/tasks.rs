@@ -134,7 +134,7 @@ impl World {
         if waits {
             self.schedule.after(500_000, Event::SyncEnd(id, life));
         }
-        let is_quiet = self.node(id).is_some_and(SimNode::is_quiet);
+        let is_quiet = self.node(id).is_some_and(|node| node.is_quiet(now));
         if is_quiet && self.rng.chance(50) {
             self.count("turn run by the log's thread");
             self.turn(id);

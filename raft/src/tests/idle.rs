@@ -170,7 +170,7 @@ fn the_core_is_busy_only_while_writes_are_frequent() {
         sleeper.settle();
         sleeper.now += 10 * TICK;
         sleeper.settle();
-        assert_eq!(sleeper.parts.core.is_busy(), is_busy);
+        assert_eq!(sleeper.parts.core.is_busy(sleeper.now), is_busy);
     }
 }
 
