@@ -83,6 +83,15 @@ const VALUES_AHEAD: usize = 8;
 const LONG_SCAN_ENTRIES: usize = 4;
 
 impl<'v> LeafWalk<'v> {
+    fn new(view: StateView<'v>, direction: Direction, is_whole: bool) -> Self {
+        Self {
+            view,
+            direction,
+            branches: Vec::with_capacity(8),
+            until_look: if is_whole { LOOK_LEAVES } else { 2 },
+        }
+    }
+
     /// Descends from `root` to the leaf where the scan begins.
     fn start(&mut self, root: PageNumber, bounds: Bounds<'_>) -> Result<&'v TreePage> {
         let direction = self.direction;
@@ -248,12 +257,7 @@ fn walk<'v>(
     let Some(top) = root.page.filter(|_| !is_empty(bounds)) else {
         return Ok(());
     };
-    let mut walk = LeafWalk {
-        view,
-        direction,
-        branches: Vec::with_capacity(8),
-        until_look: if is_whole { LOOK_LEAVES } else { 2 },
-    };
+    let mut walk = LeafWalk::new(view, direction, is_whole);
     let mut visited = 0;
     let mut unchecked = 0;
     let mut reads_outside = false;
