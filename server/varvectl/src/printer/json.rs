@@ -15,18 +15,27 @@ use varve_types::{LeaseGrantResponse, ResponseHeader};
 use super::{At, Health, WatchNews, ended, kind_of};
 use crate::time::format_time;
 
+/// Ends a line of JSON, and escapes the control characters that JSON allows. Most lines have none, and are
+/// not copied.
+fn finished(json: Vec<u8>) -> Vec<u8> {
+    if json.is_ascii() && !json.contains(&b'\x7f') {
+        return ended(json);
+    }
+    ended(printable(json))
+}
+
 /// Returns one line of JSON with an object.
 fn object(fields: impl FnOnce(&mut Object<'_>)) -> Vec<u8> {
     let mut out = Vec::new();
     json::object(Style::Go, &mut out, fields);
-    ended(printable(out))
+    finished(out)
 }
 
 /// Returns one line of JSON with an array of objects.
 fn objects<T>(list: &[T], fields: impl Fn(&T, &mut Object<'_>)) -> Vec<u8> {
     let mut out = Vec::new();
     append_objects(list, &mut out, fields);
-    ended(printable(out))
+    finished(out)
 }
 
 fn append_objects<T>(list: &[T], out: &mut Vec<u8>, fields: impl Fn(&T, &mut Object<'_>)) {
@@ -37,7 +46,7 @@ fn append_objects<T>(list: &[T], out: &mut Vec<u8>, fields: impl Fn(&T, &mut Obj
 
 /// Returns one line of JSON with a message of etcd's API.
 pub(super) fn message(message: &impl Body) -> Vec<u8> {
-    ended(printable(json::to_vec(message, Style::Go)))
+    finished(json::to_vec(message, Style::Go))
 }
 
 /// Formats a reply about leases. etcdctl prints the fields of the header at the same level as the
@@ -197,5 +206,5 @@ pub(super) fn line(value: &impl Serialize) -> Vec<u8> {
     let mut serializer = serde_json::Serializer::with_formatter(&mut out, GoFormatter);
     // Writing to memory cannot fail.
     let _ = value.serialize(&mut serializer);
-    ended(printable(out))
+    finished(out)
 }
