@@ -197,9 +197,10 @@ fn drop_below(
             last = Some(revision.log_key());
             if found.length == LOST.len() {
                 last_lost = Some(revision);
+                return Ok(ControlFlow::Continue(()));
             }
             let is_long_put = !found.is_whole() && LogEntry::is_put(&found.bytes);
-            if is_long_put || found.length == LOST.len() {
+            if is_long_put {
                 return Ok(ControlFlow::Continue(()));
             }
             let covers_key = |bytes: &[u8]| LogEntry::decode(bytes).is_some();

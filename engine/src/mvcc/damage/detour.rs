@@ -21,7 +21,6 @@ use varve_types::{
 };
 
 use super::{Guesses, LOST, unless_damaged};
-use crate::backend::TreeId;
 use crate::layered::{LayeredStore, keys_around};
 use crate::mvcc::entries::{decode, has_metadata, peek};
 use crate::mvcc::error::{MvccError, Result};
@@ -184,15 +183,15 @@ impl Way<'_, '_> {
         if let KeyRange::One(key) = range {
             return self.delete_key(key, action);
         }
-        let keys = self.readable_keys(LATEST, range)?;
+        let keys = self.readable_keys(range)?;
         keys.iter().try_for_each(|key| self.delete_key(key, action))
     }
 
-    /// Returns the keys of `range` in `tree`, except for those of damaged pages. May also return deleted ones.
-    fn readable_keys(&mut self, tree: TreeId, range: KeyRange<'_>) -> Result<Vec<Vec<u8>>> {
+    /// Returns the keys of `range`, except for those of damaged pages. May also return deleted ones.
+    fn readable_keys(&mut self, range: KeyRange<'_>) -> Result<Vec<Vec<u8>>> {
         let stored = &**self.writer.batch.stored_mut().below();
-        let mut keys = keys_around(self.backend, stored, tree, range.bounds())?;
-        long_keys::list(self.backend, stored, tree, &mut keys)?;
+        let mut keys = keys_around(self.backend, stored, LATEST, range.bounds())?;
+        long_keys::list(self.backend, stored, LATEST, &mut keys)?;
         keys.retain(|key| range.contains(key));
         keys.sort_unstable();
         Ok(keys)
@@ -210,7 +209,7 @@ impl Way<'_, '_> {
         }
         // The long entries of LEASED are not derived again, so only the records tell which keys have the lease.
         keys.clear();
-        for key in self.readable_keys(LATEST, KeyRange::From(b""))? {
+        for key in self.readable_keys(KeyRange::From(b""))? {
             if lease_of(self.writer, &key)? == Some(id) {
                 keys.push(key);
             }
