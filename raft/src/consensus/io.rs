@@ -31,8 +31,6 @@ pub(crate) enum TurnInput {
     LocalRead,
     /// A client renews leases, or asks for their remaining time to live.
     Leases(LeaseRequest),
-    /// A caller asks to be notified when this member begins to refuse reads and writes.
-    AwaitRefusal(Responder<ApiError>),
     /// An encoded message from another member.
     Peer {
         from: u64,

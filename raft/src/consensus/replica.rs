@@ -72,9 +72,6 @@ pub(crate) struct Replica {
     pub(super) leaders_commit: u64,
     /// ReadIndex requests of other members that are deferred until this leader has committed in its term.
     pub(super) held_reads: Vec<Message>,
-    /// Callers to notify once this member begins to refuse requests because it is stalled, isolated or
-    /// removed.
-    await_refusal: Vec<Responder<ApiError>>,
     /// The earliest tick for the next warning about an ignored peer message. It rate-limits these warnings.
     pub(super) quiet_until: u64,
     /// Whether this member leads a single-member cluster and has applied every acknowledged write.
@@ -136,7 +133,6 @@ impl Replica {
             leaders_commit: 0,
             raft: RaftNode::new(settings, log, hard_state, membership, applied)?,
             held_reads: Vec::new(),
-            await_refusal: Vec::new(),
             quiet_until: 0,
             decides_alone: false,
             leader: 0,
@@ -167,7 +163,6 @@ impl Replica {
                 request.responder.refuse(ApiError::NoLeader);
             }
             TurnInput::Leases(request) => self.lessor.request(&self.raft, request),
-            TurnInput::AwaitRefusal(responder) => self.await_refusal.push(responder),
             TurnInput::Peer { from, bytes } => self.peer_message(from, &bytes),
             TurnInput::Arriving(id, expected) => self.raft.bytes_arrive(id, expected),
             TurnInput::Unreachable(id) => self.unreachable(id),
@@ -468,11 +463,6 @@ impl Replica {
         }
         for (to, message) in self.raft.outbox.drain(..) {
             out.send_bytes(to, message);
-        }
-        if let Some(refusal) = self.refusal() {
-            for responder in self.await_refusal.drain(..) {
-                responder.respond(Ok(refusal));
-            }
         }
         self.assert_parts_agree();
         self.decides_alone = self.decides_alone();

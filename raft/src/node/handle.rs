@@ -281,7 +281,7 @@ impl NodeHandle {
 
     /// Waits until `is_reached`, without polling. The condition may depend on the leader, the members,
     /// the users and roles, damage, a vanished file, the node's failure, its removal, and whether it
-    /// must heal.
+    /// must heal or refuses requests.
     ///
     /// This is for long-lived tasks: the node remembers each caller until the next such change.
     pub async fn until(&self, is_reached: impl Fn() -> bool) {
@@ -413,12 +413,6 @@ impl NodeHandle {
     /// refusals may come from a firewall or a proxy while the other members keep running.
     pub fn is_quorum_down(&self) -> bool {
         self.shared.is_quorum_down()
-    }
-
-    /// Answers as soon as this member [refuses requests](NodeHandle::refuses_requests), with the error
-    /// that they get: [`ApiError::Stopped`] after its removal, else [`ApiError::NoLeader`].
-    pub fn await_refusal(&self, responder: Responder<ApiError>) {
-        self.shared.input(TurnInput::AwaitRefusal(responder));
     }
 
     /// Returns whether log or store wait for space on a full disk. Writes are refused until

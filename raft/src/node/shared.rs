@@ -274,7 +274,6 @@ impl Shared {
         flag(&own.is_corrupt, status.is_corrupt);
         flag(&own.must_heal, status.must_heal);
         flag(&own.is_removed, status.is_removed);
-        flag(&own.refuses_requests, status.refuses_requests);
         flag(&own.had_outage, status.had_outage);
         flag(&own.is_quorum_down, status.is_quorum_down);
         flag(&own.do_others_serve, status.do_others_serve);
@@ -317,6 +316,9 @@ impl Shared {
         let waited_ms = status.log_waits_ticks.saturating_mul(tick_ms);
         set(&metrics.log_waits_ms, waited_ms);
         self.set_stalls(status, waited_ms);
+        // Comes last, so that whoever sees the refusal also sees its reason.
+        own.refuses_requests
+            .store(status.refuses_requests, Ordering::Release);
         if observed() != before {
             self.observers.wake();
         }
@@ -379,7 +381,7 @@ impl Shared {
     }
 
     pub(crate) fn refuses_requests(&self) -> bool {
-        self.status.refuses_requests.load(Ordering::Relaxed)
+        self.status.refuses_requests.load(Ordering::Acquire)
     }
 
     pub(crate) fn had_outage(&self) -> bool {

@@ -360,15 +360,13 @@ fn many_heartbeat_responses_trigger_only_one_probe_append_per_tick_to_a_stalled_
 #[test]
 fn a_leader_whose_store_is_full_hands_over_and_refuses_requests() {
     let mut leader = Leader::new();
-    let (responder, refusal) = answer();
-    leader.member.step(TurnInput::AwaitRefusal(responder));
     leader.log(&put());
     leader.member.step(TurnInput::StoreFull);
     assert!(leader.wait(19).is_empty(), "a checkpoint may free space");
     assert!(leader.wait(9).is_empty(), "the others may be full too");
-    assert!(refusal.try_recv().is_err());
+    assert!(!leader.member.replica.status().refuses_requests);
     assert_eq!(leader.wait(1).len(), 1);
-    assert_eq!(refusal.try_recv().unwrap(), Ok(ApiError::NoLeader));
+    assert!(leader.member.replica.status().refuses_requests);
     // The followers decline, as if they were full too.
     assert_eq!(leader.wait(30), leader.followers.into());
     assert!(leader.member.replica.status().is_leader);

@@ -63,9 +63,9 @@ fn a_leader_with_a_full_store_is_replaced_and_catches_up_once_it_has_space() {
     let committed = put(&cluster.handle(&full), b"k", b"v");
     assert!(committed.is_err(), "its client does not wait for space");
     put_until_done(&other, b"k", b"v");
-    let (responder, refusal) = answer();
-    cluster.handle(&full).await_refusal(responder);
-    assert_eq!(refusal.recv().unwrap(), Ok(ApiError::NoLeader));
+    wait("its refusal", || {
+        cluster.handle(&full).refuses_requests().then_some(())
+    });
     wait("another leader", || {
         (cluster.leader() != full).then_some(())
     });

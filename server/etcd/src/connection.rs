@@ -62,7 +62,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
     let mut connection = settings(service).handshake(stream).await?;
     let mut is_ready = pin!(until_open(&link).fuse());
     let mut leaves = pin!(leaving.wait_for(|leaves| *leaves).map(drop).fuse());
-    let mut is_dismissed = pin!(service.next_dismissal().fuse());
+    let mut dismissal = pin!(service.next_dismissal());
     let mut calls = FuturesUnordered::new();
     let mut table = WriteTable::default();
     let mut is_open = false;
@@ -79,8 +79,11 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
                 connection.graceful_shutdown();
             }
         }
-        if is_dismissed.poll_unpin(context).is_ready() && is_open && service.sends_clients_away() {
-            link.turn_away.decide();
+        while dismissal.poll_unpin(context).is_ready() {
+            dismissal.set(service.next_dismissal());
+            if is_open && service.sends_clients_away() {
+                link.turn_away.decide();
+            }
         }
         let turn_away = || link.turn_away.send(|frame| output.insert_frame(frame));
         let send = |context: &mut Context<'_>, is_open| {

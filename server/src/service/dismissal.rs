@@ -25,11 +25,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{timeout, timeout_at};
 use varve_protocol::WireError;
 use varve_types::ApiError;
 
-use super::{Guarded, Service, ask};
+use super::{Guarded, Service};
 use crate::tuning::{DISMISSAL_INTERVAL, SHORT_OUTAGE};
 
 /// Whether the client of a watch resumes it by itself after the member has canceled it.
@@ -171,28 +171,27 @@ impl Guarded {
 /// Cancels watches periodically while this member is stalled or isolated, so that their clients
 /// move to another member. Runs until the member is removed or stops.
 pub(crate) async fn dismiss_clients(service: Arc<Service>) {
-    let dismissals = &service.lifecycle.dismissals;
-    while let Ok(refusal) = ask(|responder| service.node.await_refusal(responder)).await {
-        if refusal == ApiError::Stopped {
-            return service.drain();
+    let (node, dismissals) = (&service.node, &service.lifecycle.dismissals);
+    loop {
+        node.until(|| node.refuses_requests()).await;
+        *dismissals.first.lock() = Some(Instant::now());
+        let mut is_announced = false;
+        while node.refuses_requests() {
+            if node.is_removed() || node.split().is_some() {
+                return service.drain();
+            }
+            if !is_announced && service.sends_clients_away() {
+                dismissals.began.send_replace(());
+                is_announced = true;
+            }
+            *dismissals.last.lock() = Some(Instant::now());
+            if dismissals.stalled_for() < SHORT_OUTAGE {
+                service.cancel_watches(&[Resumption::Automatic]);
+            } else {
+                service.end_watches();
+            }
+            let _ = timeout(DISMISSAL_INTERVAL, node.until(|| !node.refuses_requests())).await;
         }
-        // An old timestamp may remain if the member recovered just after the last check.
-        let is_first = dismissals.first.lock().is_none() || !dismissals.is_recent();
-        if is_first {
-            *dismissals.first.lock() = Some(Instant::now());
-        }
-        if is_first && service.sends_clients_away() {
-            dismissals.began.send_replace(());
-        }
-        *dismissals.last.lock() = Some(Instant::now());
-        if dismissals.stalled_for() < SHORT_OUTAGE {
-            service.cancel_watches(&[Resumption::Automatic]);
-        } else {
-            service.end_watches();
-        }
-        sleep(DISMISSAL_INTERVAL).await;
-        if !service.node.refuses_requests() {
-            *dismissals.first.lock() = None;
-        }
+        *dismissals.first.lock() = None;
     }
 }

@@ -34,7 +34,8 @@ async fn next_frame(socket: &mut TcpStream) -> u8 {
 
 async fn read_frame(socket: &mut TcpStream) -> ([u8; 9], Vec<u8>) {
     let mut head = [0; 9];
-    socket.read_exact(&mut head).await.unwrap();
+    let read = timeout(PATIENCE, socket.read_exact(&mut head));
+    read.await.expect("no frame").unwrap();
     let mut body = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
     socket.read_exact(&mut body).await.unwrap();
     (head, body)
@@ -268,7 +269,9 @@ async fn an_isolated_member_sends_goaway_so_that_clients_retry_their_calls_at_an
     let refusal = grpc.with("hasleader", "true").put("b", "1").await;
     assert_eq!(refusal, Err(no_leader.clone()));
     // A watch that requires a leader gets the error only after four election timeouts.
+    let deadline = Instant::now() + PATIENCE;
     loop {
+        assert!(Instant::now() < deadline, "the watch never gets that error");
         let needy = Grpc::to(member).await.with("hasleader", "true");
         let status = needy.open("Watch/Watch").status().await;
         if status == no_leader {
