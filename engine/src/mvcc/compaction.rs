@@ -33,6 +33,7 @@ use super::entries::{
 use super::error::{MvccError, Result};
 use super::keys::{LogKey, Revision};
 use super::layers::StoredBatch;
+use super::long_keys::is_long;
 use super::record::{ChangeKind, LogEntry};
 use super::state::MvccState;
 use super::times::drop_marks;
@@ -136,14 +137,23 @@ struct Tombstone {
 
 fn remove_tombstones(batch: &mut StoredBatch<'_>, tombstones: &[Tombstone]) -> Result<()> {
     for tombstone in tombstones {
-        let key = &tombstone.key;
-        let is_newest = match batch.get(DEAD, key)? {
-            Some(bytes) => decode(DEAD, key, &bytes)?.modified == tombstone.revision,
-            None => false,
-        };
-        if is_newest {
-            batch.delete(DEAD, key)?;
+        match remove_tombstone(batch, tombstone) {
+            // Only the pages of short keys are derived again. A tombstone that stays hides no version.
+            Err(error) if error.is_damage() && is_long(&tombstone.key) => {}
+            removed => removed?,
         }
+    }
+    Ok(())
+}
+
+fn remove_tombstone(batch: &mut StoredBatch<'_>, tombstone: &Tombstone) -> Result<()> {
+    let key = &tombstone.key;
+    let is_newest = match batch.get(DEAD, key)? {
+        Some(bytes) => decode(DEAD, key, &bytes)?.modified == tombstone.revision,
+        None => false,
+    };
+    if is_newest {
+        batch.delete(DEAD, key)?;
     }
     Ok(())
 }

@@ -28,6 +28,8 @@ pub(crate) enum LeaveError {
     Promised { id: u64 },
     #[error("the other members take too long to answer")]
     Timeout,
+    #[error("it is the only voter, so it cannot heal; follow the manual's page on recovery")]
+    Sole,
     #[error(
         "the {other_count} other voters can never be a quorum ({quorum}); add members with \
          `varvectl member add`"
@@ -110,7 +112,9 @@ async fn check_others(handle: &NodeHandle, dialer: &Dialer) -> Result<(), LeaveE
     if stay >= quorum {
         return Ok(());
     }
-    Err(if other_count < quorum {
+    Err(if other_count == 0 {
+        LeaveError::Sole
+    } else if other_count < quorum {
         LeaveError::TooFewVoters {
             other_count,
             quorum,

@@ -257,17 +257,20 @@ impl Way<'_, '_> {
     fn mark(&mut self, key: &[u8]) -> Result<()> {
         // A damaged value does not suffice: lists of keys and compares still read the fields before it.
         let found = unless_damaged(self.writer.batch.peek(LATEST, key))?;
-        match found.map(|found| found.map(|it| it.length)) {
-            // No damaged page may name a new long key, so lists and a rescue need the note.
-            None if long_keys::is_long(key) => return self.writer.note_mark(key),
+        let is_reachable = match found.map(|found| found.map(|it| it.length)) {
+            None if long_keys::is_long(key) => false,
             None => return Ok(()),
             Some(Some(length)) if length == LOST.len() => return Ok(()),
-            Some(_) => {}
-        }
+            Some(_) => true,
+        };
         tracing::error!(
             "key \"{}\" is lost: its last write needs damaged data",
             key.escape_ascii()
         );
+        if !is_reachable {
+            // No damaged page may name a new long key, so lists and a rescue need the note.
+            return self.writer.note_mark(key);
+        }
         self.writer.survey = Default::default();
         self.writer.settle(key)?;
         // The hash, the sizes and the leases then do without the key, so a later write can replace the mark.

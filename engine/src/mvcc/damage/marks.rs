@@ -63,8 +63,11 @@ pub(in crate::mvcc) fn has_marks(read: &dyn Read) -> Result<bool> {
 /// Reports the marked keys as damage. No page shows them, so a start would forget them otherwise.
 pub(in crate::mvcc) fn report_marks(read: &dyn Read, log: &DamageLog) -> Result<()> {
     each_marked(read, KeyRange::From(b""), &mut |key| {
-        let key = key.escape_ascii();
-        log.note_unplaced(&format!("key \"{key}\" is lost: put or delete it"));
+        let step = match read.peek(LATEST, key) {
+            Ok(Some(_)) => "put or delete it",
+            _ => "its page is damaged, so rescue the store",
+        };
+        log.note_unplaced(&format!("key \"{}\" is lost: {step}", key.escape_ascii()));
         Ok(())
     })
 }

@@ -153,3 +153,30 @@ fn a_replayed_put_of_a_new_long_key_is_applied_or_reported_whichever_leaf_is_dam
         }
     }
 }
+
+#[test]
+fn a_compaction_finishes_whichever_leaf_of_long_keys_is_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = filled(dir.path(), 3, 100);
+    for number in 10..18 {
+        store.apply(&command(&long_key(number), b"old")).unwrap();
+    }
+    let deleted = long_key(14);
+    let deletion = Command::DeleteRange(DeleteRangeRequest::key(&deleted));
+    store.apply(&deletion).unwrap();
+    store.close();
+    let file = Kind::Member.store_file(dir.path());
+    for leaf in &pages::kinds(&file, Kind::Member.trees())["leaf of tree 7"] {
+        // The deletion is at the compacted revision, or below it.
+        for later_puts in 0..2 {
+            let copy = copy_of(dir.path());
+            pages::zero(&Kind::Member.store_file(copy.path()), *leaf);
+            let store = Kind::Member.open(copy.path());
+            for _ in 0..later_puts {
+                store.apply(&command(b"other", b"")).unwrap();
+            }
+            store.compact();
+            assert!(matches!(store.get(&deleted), Ok(None) | Err(Damaged)));
+        }
+    }
+}
