@@ -20,6 +20,13 @@ pub enum StoreHint {
     /// The entries of this tree, which is small, should survive damage to any one page. This holds
     /// from the next checkpoint on, for values that were put with a [`Placement`].
     KeepTwice(TreeId),
+    /// The same for the first entries of another tree.
+    KeepFirstTwice {
+        /// The tree of the entries.
+        tree: TreeId,
+        /// The key before which they end.
+        until: &'static [u8],
+    },
 }
 
 /// The argument of [`Batch::hint`](super::Batch::hint).

@@ -348,7 +348,7 @@ pub enum Unerased {
     NoRoom,
     /// They lie in damaged pages, or beside values that such pages refer to.
     #[error(
-        "removed values may remain in the file, because the store has damaged pages; repair it and try again"
+        "removed values may remain in the file, because the store has damaged pages; open it anew and try again, and restore or rescue it if that fails too"
     )]
     Damage,
 }

@@ -183,6 +183,9 @@ impl Backend for Btree {
                 page_file.set_dense(count > DENSE_WRITES_PER_SEGMENT * segments);
             }
             StoreHint::KeepTwice(tree) => page_file.repairer().kept_twice = Some(tree),
+            StoreHint::KeepFirstTwice { tree, until } => {
+                page_file.repairer().first_kept_twice = Some((tree, until));
+            }
         }
         true
     }

@@ -206,8 +206,10 @@ impl<S: Deref<Target: Read>> LongKeys<S> {
     }
 
     /// Returns whether a scan of `tree` must look into the trie.
-    fn scans_trie(&self, tree: TreeId) -> bool {
+    fn scans_trie(&self, tree: TreeId, bounds: Bounds<'_>) -> bool {
         match self.last_node {
+            // Of the pieces of deletions, only those in the order of keys can be long.
+            Some(_) if tree == TRIE => !is_empty((bounds.0, Excluded(&[1]))),
             Some(UNKNOWN_NODE) => !self.is_vacant && matches!(tree, LATEST | DEAD | LEASED),
             last_node => last_node.is_some() && takes_long_keys(tree),
         }
@@ -282,7 +284,7 @@ impl<S: Deref<Target: Read>> LongKeys<S> {
         direction: Direction,
         after: Option<&[u8]>,
     ) -> Result<Option<Vec<u8>>> {
-        if !self.scans_trie(tree) {
+        if !self.scans_trie(tree, bounds) {
             return Ok(None);
         }
         let start = after.map_or(directed(bounds.0, bounds.1, direction).0, Excluded);
@@ -392,7 +394,7 @@ impl<S: Deref<Target: Read>> Read for LongKeys<S> {
         direction: Direction,
         visit: &mut Visitor<'_>,
     ) -> Result<()> {
-        if !self.scans_trie(tree) {
+        if !self.scans_trie(tree, bounds) {
             return self.stored.scan(tree, bounds, direction, visit);
         }
         let whole = &mut |key: &[u8], value: Peek<'_>| visit(key, &value.bytes);
@@ -416,7 +418,7 @@ impl<S: Deref<Target: Read>> Read for LongKeys<S> {
 
     fn sums(&self, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> {
         let mut sums = self.stored.sums(tree, bounds)?;
-        if self.scans_trie(tree) {
+        if self.scans_trie(tree, bounds) {
             let count = &mut |bytes| {
                 sums.entries += 1;
                 sums.bytes += bytes as u64;

@@ -11,7 +11,7 @@ use varve_types::{
 
 use super::check::MvccReport;
 use super::damage::{Guesses, is_trie_vacant, report_marks};
-use super::deletion::{DeletionLimits, MaskedBatch, Survey};
+use super::deletion::{DeletionLimits, KEEP_PIECES_TWICE, MaskedBatch, Survey};
 use super::entries::oldest_change;
 use super::entries::put_meta;
 use super::entry_rules::EntryRules;
@@ -102,7 +102,7 @@ pub struct Store {
     backend: LayeredStore,
     state: MvccState,
     newest: Arc<ArcSwap<View>>,
-    scratch: Scratch,
+    pub(super) scratch: Scratch,
     pub(super) survey: Survey,
     limits: DeletionLimits,
     /// The entries and bytes of history written since the last cleanup step ([`Store::tidy`]), used to size
@@ -135,6 +135,7 @@ impl Store {
     pub fn open(backend: impl Into<LayeredStore>) -> Result<Self> {
         let backend = backend.into();
         backend.hint(StoreHint::KeepTwice(META));
+        backend.hint(KEEP_PIECES_TWICE);
         upgrade::upgrade(&backend)?;
         let state = MvccState::load(&*StoredSnapshot::newest(&backend)?)?;
         let is_trie_vacant = is_trie_vacant(&backend, state)?;
@@ -271,7 +272,7 @@ impl Store {
     }
 
     /// Runs `step` in a batch of its own.
-    fn upkeep_step(
+    pub(super) fn upkeep_step(
         &mut self,
         step: impl FnOnce(&mut WriteTxn<'_>) -> Result<bool>,
     ) -> Result<bool> {

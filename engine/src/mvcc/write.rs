@@ -36,6 +36,8 @@ pub(super) struct Scratch {
     pub(super) record: Vec<u8>,
     pub(super) change: Vec<u8>,
     pub(super) deletions: PackedPeeks,
+    /// A key of the deletion piece whose replacement has last failed because of damage.
+    pub(super) stuck_key: Option<Vec<u8>>,
 }
 
 /// The version of a key that a put replaces.

@@ -88,7 +88,7 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
     fill_checksums(page_file, view, &new_pages.without_checksum, is_cold)
         .map_err(|error| store.stop_writes(error))?;
 
-    let copies = root_to_copy(store, &state).map(|root| copies::of_tree(view, root));
+    let copies = second_copies(store, view, &state);
 
     let planned = plan_free_map(store, &last.free_map, &live, &segments, copies);
     let (free_map, end) = planned.map_err(|error| {
@@ -161,6 +161,19 @@ fn assert_may_follow(last: &Meta, meta: &Meta, free_map: &FreeMap) {
 fn root_to_copy(store: &TreeStore, state: &StoreState) -> Option<PageNumber> {
     let tree = store.page_file().repairer().kept_twice?;
     state.roots.get(usize::from(tree.0))?.page
+}
+
+/// Returns the copies of the pages that are kept twice.
+fn second_copies(store: &TreeStore, view: StateView<'_>, state: &StoreState) -> Option<Vec<u64>> {
+    let mut copies = Vec::new();
+    copies::add_tree(&mut copies, view, root_to_copy(store, state)?, None);
+    let first = store.page_file().repairer().first_kept_twice;
+    if let Some((tree, until)) = first
+        && let Some(root) = state.roots.get(usize::from(tree.0)).and_then(|it| it.page)
+    {
+        copies::add_tree(&mut copies, view, root, Some(until));
+    }
+    Some(copies)
 }
 
 /// Makes the durable checkpoint `new` the `last` one, and frees the old free map.

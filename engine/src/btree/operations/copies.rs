@@ -1,33 +1,46 @@
-//! Collects the pages of the tree that a checkpoint keeps twice.
+//! Collects the pages that a checkpoint keeps twice.
+
+use std::ops::Bound;
 
 use crate::btree::file::StateView;
 use crate::btree::page::{MAX_DEPTH, PageNumber, Place, TreePage, run_head};
 use crate::btree::repair::copies::append;
 
-/// Returns the copies of a sealed tree with its overflow runs. Leaves out pages that are damaged
-/// beyond repair.
-pub(super) fn of_tree(view: StateView<'_>, root: PageNumber) -> Vec<u64> {
-    let mut copies = Vec::new();
+/// Appends the copies of a sealed tree with its overflow runs. With `until`, copies only the leaves
+/// and runs of the entries before that key. Leaves out pages that are damaged beyond repair.
+pub(super) fn add_tree(
+    copies: &mut Vec<u64>,
+    view: StateView<'_>,
+    root: PageNumber,
+    until: Option<&[u8]>,
+) {
+    let bounds = (
+        Bound::Unbounded,
+        until.map_or(Bound::Unbounded, Bound::Excluded),
+    );
     let mut left = vec![(root, 0)];
     while let Some((number, depth)) = left.pop() {
         let Ok(page) = view.intact_page(number) else {
             continue;
         };
-        append(&mut copies, number, without_unused_bytes(page));
-        if page.is_leaf() {
-            for (_, long) in page.long_values() {
+        let slots = page.is_leaf().then(|| page.slots_within(bounds));
+        if until.is_none() || slots.as_ref().is_some_and(|slots| !slots.is_empty()) {
+            append(copies, number, without_unused_bytes(page));
+        }
+        if let Some(slots) = slots {
+            for (_, long) in page.long_values().filter(|(slot, _)| slots.contains(slot)) {
                 if let Place::Run(run) = long.place
                     && let Ok(content) = view.outside(&long)
                 {
                     let head = run_head(run.birth, run.page, content);
-                    append(&mut copies, run.page, [&head, content].concat());
+                    append(copies, run.page, [&head, content].concat());
                 }
             }
         } else if depth < MAX_DEPTH {
-            left.extend((0..page.count()).map(|index| (page.child_page(index), depth + 1)));
+            let (first, last) = page.children_within(bounds);
+            left.extend((first..=last).map(|index| (page.child_page(index), depth + 1)));
         }
     }
-    copies
 }
 
 /// Returns the bytes of `page`, with zeroes for the free space. In a page of an earlier release,

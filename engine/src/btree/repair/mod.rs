@@ -2,7 +2,7 @@
 //!
 //! | damaged page | source |
 //! |---|---|
-//! | of the tree that is kept twice | its [copy](copies) in the checkpoint |
+//! | one that is kept twice | its [copy](copies) in the checkpoint |
 //! | a branch with one flipped bit | the checksum [names the bit](flipped_bit), and the children confirm it |
 //! | any other branch | the [orphans]: pages that are in use, and that no root reaches |
 //! | a leaf with one flipped bit, in a read-only store | the checksum names the bit, and those of the entries confirm it |
@@ -54,6 +54,8 @@ pub(crate) struct Repairer {
     checkpointed: Checkpointed,
     /// The tree whose pages each checkpoint copies.
     pub(crate) kept_twice: Option<TreeId>,
+    /// Another tree, and the key before which each checkpoint copies its leaves.
+    pub(crate) first_kept_twice: Option<(TreeId, &'static [u8])>,
     /// Whether a flipped bit is corrected in any leaf. That is for a rescue, whose file stays as it is.
     /// It must be off once a write to a damaged leaf was left out.
     pub(crate) corrects_leaves: bool,

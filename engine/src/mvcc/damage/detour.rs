@@ -183,18 +183,8 @@ impl Way<'_, '_> {
         if let KeyRange::One(key) = range {
             return self.delete_key(key, action);
         }
-        let keys = self.readable_keys(range)?;
+        let keys = self.writer.readable_keys(self.backend, range)?;
         keys.iter().try_for_each(|key| self.delete_key(key, action))
-    }
-
-    /// Returns the keys of `range`, except for those of damaged pages. May also return deleted ones.
-    fn readable_keys(&mut self, range: KeyRange<'_>) -> Result<Vec<Vec<u8>>> {
-        let stored = &**self.writer.batch.stored_mut().below();
-        let mut keys = keys_around(self.backend, stored, LATEST, range.bounds())?;
-        long_keys::list(self.backend, stored, LATEST, &mut keys)?;
-        keys.retain(|key| range.contains(key));
-        keys.sort_unstable();
-        Ok(keys)
     }
 
     /// Returns the readable keys of a lease.
@@ -209,7 +199,10 @@ impl Way<'_, '_> {
         }
         // The long entries of LEASED are not derived again, so only the records tell which keys have the lease.
         keys.clear();
-        for key in self.readable_keys(KeyRange::From(b""))? {
+        for key in self
+            .writer
+            .readable_keys(self.backend, KeyRange::From(b""))?
+        {
             if lease_of(self.writer, &key)? == Some(id) {
                 keys.push(key);
             }
@@ -296,8 +289,24 @@ impl Way<'_, '_> {
     }
 }
 
+impl BatchWriter<'_> {
+    /// Returns the keys of `range`, except for those of damaged pages. May also return deleted ones.
+    pub(super) fn readable_keys(
+        &mut self,
+        backend: &LayeredStore,
+        range: KeyRange<'_>,
+    ) -> Result<Vec<Vec<u8>>> {
+        let stored = &**self.batch.stored_mut().below();
+        let mut keys = keys_around(backend, stored, LATEST, range.bounds())?;
+        long_keys::list(backend, stored, LATEST, &mut keys)?;
+        keys.retain(|key| range.contains(key));
+        keys.sort_unstable();
+        Ok(keys)
+    }
+}
+
 /// Returns the lease of `key`, which is 0 if there is no such key. Returns `None` if the key is lost.
-fn lease_of(writer: &BatchWriter<'_>, key: &[u8]) -> Result<Option<i64>> {
+pub(super) fn lease_of(writer: &BatchWriter<'_>, key: &[u8]) -> Result<Option<i64>> {
     let lease = || match peek(&*writer.batch, LATEST, key, has_metadata)? {
         Some(found) => decode(LATEST, key, &found.bytes).map(|record| record.lease),
         None => Ok(0),

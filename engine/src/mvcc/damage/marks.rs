@@ -63,11 +63,9 @@ pub(in crate::mvcc) fn has_marks(read: &dyn Read) -> Result<bool> {
 /// Reports the marked keys as damage. No page shows them, so a start would forget them otherwise.
 pub(in crate::mvcc) fn report_marks(read: &dyn Read, log: &DamageLog) -> Result<()> {
     each_marked(read, KeyRange::From(b""), &mut |key| {
-        let step = match read.peek(LATEST, key) {
-            Ok(Some(_)) => "put or delete it",
-            _ => "its page is damaged, so rescue the store",
-        };
-        log.note_unplaced(&format!("key \"{}\" is lost: {step}", key.escape_ascii()));
+        let key = key.escape_ascii();
+        let step = "put or delete it, and rescue the store if that is refused";
+        log.note_unplaced(&format!("key \"{key}\" is lost: {step}"));
         Ok(())
     })
 }
@@ -174,7 +172,7 @@ impl BatchWriter<'_> {
     }
 
     /// Puts a tombstone that begins the history of `key`.
-    fn put_tombstone(&mut self, key: &[u8], modified: Revision) -> Result<()> {
+    pub(super) fn put_tombstone(&mut self, key: &[u8], modified: Revision) -> Result<()> {
         let mut record = Vec::new();
         let live = None;
         let encoded = NewVersion { modified, live }.encode(None, &mut record);

@@ -28,17 +28,19 @@ type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 
 impl Store {
     /// Replaces the damaged pages whose entries the store can derive or do without, if damage was
-    /// found since the last call. Returns whether it was. Reads the keys of all history then.
+    /// found since the last call. Reads the keys of all history then. Otherwise gives up the history
+    /// of a deferred deletion that is still stuck. Returns whether it did either.
     ///
     /// A member of a cluster must not call this, because it would differ from the others.
     ///
     /// # Errors
     /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store), except for damage.
     pub fn mend(&mut self) -> Result<bool> {
-        let backend = self.backend();
-        if backend.damage().places == self.mended_places {
-            return Ok(false);
+        let stuck_key = self.scratch.stuck_key.take();
+        if self.backend().damage().places == self.mended_places {
+            return stuck_key.map_or(Ok(false), |key| self.give_up_piece(&key));
         }
+        let backend = self.backend();
         let state = *self.view().state();
         // Listing a tree makes the engine verify its pages, and restore those of META.
         first_lost_span(backend, META)?;
@@ -53,6 +55,14 @@ impl Store {
         self.reload()?;
         self.mended_places = places;
         Ok(true)
+    }
+
+    fn give_up_piece(&mut self, key: &[u8]) -> Result<bool> {
+        let is_given_up = self.upkeep_step(|txn| {
+            txn.use_reserve();
+            txn.writer.give_up_piece(txn.backend, key)
+        });
+        Ok(unless_damaged(is_given_up)? == Some(true))
     }
 
     /// Does a step like [`Store::tidy`], and gets past damage like [`Store::mend`].

@@ -2,13 +2,14 @@
 //!
 //! | damaged page of | result |
 //! |---|---|
-//! | META | the engine has a second copy |
+//! | META, the pieces of deletions | the engine has a second copy |
 //! | DEAD, LEASED | its entries are [derived again](mend) from UNDO_LOG and LATEST |
 //! | TIMES | its revisions get an unknown time |
 //! | UNDO_LOG | [`LOST`] entries take its place, so new changes and compaction get past it |
 //! | LATEST, LEASES | it stays. Reads of its entries fail, and so do commands that need them |
 //!
-//! Commands that cannot be refused take a [detour]. A [rescue] copies all readable keys.
+//! Commands that cannot be refused take a [detour], and a deferred deletion gives up its stuck
+//! [pieces]. A [rescue] copies all readable keys.
 //!
 //! Invariants:
 //! - A read that needs a lost entry fails. It never returns an older version, or "not found".
@@ -19,6 +20,7 @@ mod detour;
 mod guesses;
 mod marks;
 mod mend;
+mod pieces;
 mod rescue;
 
 use std::ops::ControlFlow;

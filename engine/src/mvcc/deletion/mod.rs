@@ -60,6 +60,7 @@ pub use announcement::announcement;
 pub use limits::DeletionLimits;
 pub(super) use mask::{Mask, MaskedBatch, unswept};
 pub(super) use packed_peeks::PackedPeeks;
+pub(super) use piece::KEEP_PIECES_TWICE;
 #[cfg(test)]
 pub(super) use survey::KEYS_READ;
 pub(super) use survey::{Recount, Survey};
@@ -341,8 +342,10 @@ impl BatchWriter<'_> {
     }
 
     fn store_piece(&mut self, piece: &Piece) -> Result<()> {
+        if !std::mem::replace(&mut self.batch.is_on, true) {
+            piece::begin(self.batch.stored_mut())?;
+        }
         piece.store(self.batch.stored_mut())?;
-        self.batch.is_on = true;
         if let Some(collector) = &mut self.collector {
             collector.skip(piece.revision.main);
         }

@@ -4,20 +4,25 @@
 //! A piece spans an interval of keys and an interval of revisions. No two pieces overlap in either.
 //! Each piece is stored twice, keyed by the end of each interval, so one seek finds it by key or by
 //! revision.
+//!
+//! Damage loses no piece. The engine keeps their leaves twice, and [`END`] keeps a scan within those
+//! leaves. An entry with a long key lies elsewhere, but the order of revisions can stand in for it.
 
 use std::borrow::Cow;
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, RangeBounds};
 
 use varve_types::Action;
 
 use super::one_key::Deletion;
-use crate::backend::{Bounds, Direction, Peek, Read, TreeId, is_empty};
+use crate::backend::{ALL_KEYS, Bounds, Direction, Peek, Read, StoreHint, TreeId, is_empty};
 use crate::layered::Put;
 use crate::mvcc::LATEST;
+use crate::mvcc::damage::unless_damaged;
 use crate::mvcc::entries::{has_metadata, peek_scan, scan, whole_unless};
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::keys::Revision;
 use crate::mvcc::layers::StoredBatch;
+use crate::mvcc::long_keys::is_long;
 use crate::mvcc::usage::Usage;
 use crate::varint;
 
@@ -25,6 +30,15 @@ use crate::varint;
 /// tombstones are local to each member and not sent in snapshots. It also stores keys too long for the
 /// storage engine, and the marker that compression has been enabled.
 pub(super) const PIECES: TreeId = TreeId(7);
+
+/// Without a lost piece, no key could be told from a deleted one.
+pub(in crate::mvcc) const KEEP_PIECES_TWICE: StoreHint = StoreHint::KeepFirstTwice {
+    tree: PIECES,
+    until: &[Order::Revision as u8 + 1],
+};
+
+/// The key of an empty entry that follows all pieces, as long as there are any.
+const END: &[u8] = &[Order::Revision as u8, 0xff];
 
 /// The order in which deletion pieces (range tombstones) are searched. It is the first byte of
 /// their keys in [`PIECES`].
@@ -39,6 +53,14 @@ pub(super) enum Order {
 impl Order {
     fn entry(self, key: &[u8]) -> Vec<u8> {
         [&[self as u8], key].concat()
+    }
+
+    /// Returns a key after all entries in this order.
+    fn end(self) -> Vec<u8> {
+        match self {
+            Self::Key => Self::Revision.entry(&[]),
+            Self::Revision => self.entry(&[0x80]),
+        }
     }
 }
 
@@ -127,7 +149,10 @@ impl Piece {
 
     pub(super) fn remove(&self, batch: &mut StoredBatch<'_>) -> Result<()> {
         for order in [Order::Key, Order::Revision] {
-            batch.delete(PIECES, &order.entry(&self.span(order).1))?;
+            let entry = order.entry(&self.span(order).1);
+            if !is_long(&entry) || unless_damaged(batch.peek(PIECES, &entry))?.is_some() {
+                batch.delete(PIECES, &entry)?;
+            }
         }
         Ok(())
     }
@@ -198,7 +223,7 @@ fn each(
         Bound::Included(key) | Bound::Excluded(key) => order.entry(key),
         Bound::Unbounded => order.entry(&[]),
     };
-    let mut end = vec![order as u8 + 1];
+    let mut end = order.end();
     if let (Direction::Backward, Bound::Included(key) | Bound::Excluded(key)) =
         (direction, bounds.1)
         && let Some(last) = first_after(stored, order, key)?
@@ -206,10 +231,64 @@ fn each(
         end = order.entry(&last.span(order).1);
     }
     let entries = (Bound::Excluded(&start[..]), Bound::Included(&end[..]));
-    scan(stored, PIECES, entries, direction, &mut |entry, value| {
+    let mut visited = 0;
+    let mut has_ended = false;
+    let scanned = scan(stored, PIECES, entries, direction, &mut |entry, value| {
         let damaged = || MvccError::damaged(PIECES, entry, "not a piece of a deletion");
-        visit(Piece::decode(value).ok_or_else(damaged)?)
-    })
+        let flow = visit(Piece::decode(value).ok_or_else(damaged)?);
+        visited += 1;
+        has_ended = !matches!(flow, Ok(ControlFlow::Continue(())));
+        flow
+    });
+    match (scanned, order) {
+        (Err(error), Order::Key) if error.is_damage() && !has_ended => {
+            let mut rest = sorted_by_key(stored, entries, direction)?
+                .into_iter()
+                .skip(visited);
+            while let Some(piece) = rest.next()
+                && visit(piece)?.is_continue()
+            {}
+            Ok(())
+        }
+        (scanned, _) => scanned,
+    }
+}
+
+/// Returns the pieces that have these `entries` in the order of keys, without reading those entries.
+#[cold]
+fn sorted_by_key(
+    stored: &dyn Read,
+    entries: Bounds<'_>,
+    direction: Direction,
+) -> Result<Vec<Piece>> {
+    let mut pieces = Vec::new();
+    each(
+        stored,
+        Order::Revision,
+        Direction::Forward,
+        ALL_KEYS,
+        &mut |piece| {
+            if RangeBounds::<[u8]>::contains(&entries, &Order::Key.entry(&piece.until)[..]) {
+                pieces.push(piece);
+            }
+            Ok(ControlFlow::Continue(()))
+        },
+    )?;
+    pieces.sort_unstable_by(|one, other| one.until.cmp(&other.until));
+    if direction == Direction::Backward {
+        pieces.reverse();
+    }
+    Ok(pieces)
+}
+
+/// Prepares a store without pieces for the first one.
+pub(super) fn begin(batch: &mut StoredBatch<'_>) -> Result<()> {
+    Ok(batch.put(PIECES, END, &[])?)
+}
+
+/// Tidies up after the last piece.
+pub(super) fn finish(batch: &mut StoredBatch<'_>) -> Result<()> {
+    Ok(batch.delete(PIECES, END).map(drop)?)
 }
 
 /// Returns the first deletion piece (range tombstone) that ends after `key`.

@@ -1,7 +1,7 @@
 //! The sweep: replaces the range tombstones (pieces) of deferred deletions with per-key tombstones
 //! and undo-log entries.
 
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, Range};
 
 use super::limits::PIECE_BYTES;
 use super::one_key::Undo;
@@ -10,7 +10,7 @@ use crate::backend::{Direction, Peek, Read, successor};
 use crate::layered::Put;
 use crate::mvcc::budget::StepBudget;
 use crate::mvcc::entries::peek_scan;
-use crate::mvcc::error::Result;
+use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::keys::{LogKey, Revision};
 use crate::mvcc::layers::StoredBatch;
 use crate::mvcc::lease::leased_key;
@@ -40,10 +40,31 @@ impl BatchWriter<'_> {
             && let Some(piece) = piece::covering(self.batch.stored(), Order::Key, key)?
         {
             let part = (key, &successor(key)[..]);
-            let rows = Rows::of(self.batch.stored(), &piece, part, Remains::All)?;
-            rows.write(self.batch.stored_mut())?;
+            Rows::of(self.batch.stored(), &piece, part, Remains::All)
+                .and_then(|rows| rows.write(self.batch.stored_mut()))
+                .inspect_err(|error| self.note_if_stuck(&piece, error))?;
         }
         Ok(())
+    }
+
+    #[cold]
+    fn note_if_stuck(&mut self, piece: &Piece, error: &MvccError) {
+        self.scratch.stuck_key = error.is_damage().then(|| piece.first.clone());
+    }
+
+    /// Removes the piece that covers `key`, so that its keys are live again. Returns their range and
+    /// the piece's last change.
+    pub(in crate::mvcc) fn take_piece(
+        &mut self,
+        key: &[u8],
+    ) -> Result<Option<(Range<Vec<u8>>, Revision)>> {
+        let Some(piece) = piece::covering(self.batch.stored(), Order::Key, key)? else {
+            return Ok(None);
+        };
+        piece.remove(self.batch.stored_mut())?;
+        let mut last_change = piece.revision;
+        last_change.sub += piece.keys - 1;
+        Ok(Some((piece.first..piece.until, last_change)))
     }
 
     /// Returns the oldest deletion piece (range tombstone). Deactivates the mask if there is none.
@@ -52,7 +73,10 @@ impl BatchWriter<'_> {
             return Ok(None);
         }
         let piece = piece::oldest(self.batch.stored())?;
-        self.batch.is_on = piece.is_some();
+        if piece.is_none() {
+            piece::finish(self.batch.stored_mut())?;
+            self.batch.is_on = false;
+        }
         Ok(piece)
     }
 
@@ -80,6 +104,16 @@ impl BatchWriter<'_> {
         if budget.is_spent() {
             return Ok(None);
         }
+        self.replace_part(piece, remains, budget)
+            .inspect_err(|error| self.note_if_stuck(piece, error))
+    }
+
+    fn replace_part(
+        &mut self,
+        piece: &Piece,
+        remains: Remains,
+        budget: &mut StepBudget,
+    ) -> Result<Option<Revision>> {
         let until = self.end_of_step(piece)?;
         let part = (&piece.first[..], &until[..]);
         let rows = Rows::of(self.batch.stored(), piece, part, remains)?;

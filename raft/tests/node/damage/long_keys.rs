@@ -15,13 +15,13 @@ const LEASE: i64 = 7;
 /// A value in the value log, and one in pages of its own.
 const VALUE_LENGTHS: [usize; 2] = [100, 3000];
 
-fn long_key(number: usize) -> Vec<u8> {
+pub(super) fn long_key(number: usize) -> Vec<u8> {
     let mut key = key(number);
     key.resize(3000, b'L');
     key
 }
 
-fn delete_all() -> Command<'static> {
+pub(super) fn delete_all() -> Command<'static> {
     Command::DeleteRange(DeleteRangeRequest {
         range_end: b"l",
         ..DeleteRangeRequest::key(b"k")
@@ -30,7 +30,7 @@ fn delete_all() -> Command<'static> {
 
 /// Returns a reopened store with `short` short keys and three long ones, which all have a lease. Also returns the
 /// value of the first long key.
-fn filled(dir: &Path, short: usize, value_length: usize) -> (Open, Vec<u8>) {
+pub(super) fn filled(dir: &Path, short: usize, value_length: usize) -> (Open, Vec<u8>) {
     let store = Kind::Member.open(dir);
     let grant = LeaseGrantRequest {
         id: LEASE,

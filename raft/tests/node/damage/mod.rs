@@ -4,6 +4,7 @@
 //! `VARVE_DAMAGE_TRIALS` sets the number of trials for each store, and `VARVE_SEED` repeats one.
 
 mod commands;
+mod deletions;
 mod long_keys;
 mod pages;
 mod stores;

@@ -10,7 +10,7 @@ use varve_engine::disk::Disk;
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::engines::registry::open_store;
-use varve_engine::mvcc::{SnapshotSource, Store, View};
+use varve_engine::mvcc::{DeletionLimits, SnapshotSource, Store, View};
 use varve_raft::{Config, InitialCluster, NoTransport, Node, recover_stopped};
 use varve_types::{ApiError, Command, CompactionRequest};
 
@@ -106,6 +106,23 @@ impl Kind {
         files(dir).into_iter().find(is_store).unwrap()
     }
 
+    /// Applies a deletion to the closed store in `dir`, and leaves all its keys to the sweep.
+    pub(super) fn defer(self, dir: &Path, deletion: &Command<'_>, piece_keys: u32) {
+        let path = self.store_file(dir);
+        let backend = open_store(ENGINE, &PsyncDisk::new(), &path, &Default::default());
+        let mut store = Store::open(backend.unwrap()).unwrap();
+        store.limit_deletions(DeletionLimits {
+            piece_keys,
+            pieces_at_once: 0,
+        });
+        let applied = store.view().applied();
+        let mut txn = store.begin(Default::default()).unwrap();
+        txn.apply_silent(deletion).unwrap();
+        txn.publish(applied).unwrap();
+        assert!(store.compaction_pending());
+        store.backend().checkpoint().unwrap();
+    }
+
     /// Rescues the closed store in `dir`. Returns the number of named losses, and the values of
     /// `keys` in the copy.
     pub(super) fn rescue(self, dir: &Path, keys: &[&[u8]]) -> (usize, Vec<Option<Vec<u8>>>) {
@@ -199,14 +216,19 @@ impl Open {
         let physical = false;
         let compaction = Command::Compaction(CompactionRequest { revision, physical });
         self.apply(&compaction).unwrap();
+        self.await_sweep();
+        wait("the compaction", || {
+            (!self.view()?.compaction_pending()).then_some(())
+        });
+    }
+
+    /// Waits until a member has finished its deferred deletions and its compaction.
+    pub(super) fn await_sweep(&self) {
         if let Self::Member(node) = self {
             let (responder, done) = answer();
             node.handle().await_compaction(responder);
             done.recv_timeout(TIMEOUT).unwrap().unwrap();
         }
-        wait("the compaction", || {
-            (!self.view()?.compaction_pending()).then_some(())
-        });
     }
 
     /// Vacuums the store. Returns false if damage has kept it from erasing all removed values.
