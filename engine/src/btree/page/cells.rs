@@ -160,7 +160,7 @@ impl<'c> Cells<'c> {
         first..range.end.max(first)
     }
 
-    fn prefix_len(&self, range: &Range<usize>) -> usize {
+    pub(crate) fn prefix_len(&self, range: &Range<usize>) -> usize {
         let keys = self.keys(range);
         match keys.len() {
             0 => 0,

@@ -15,12 +15,13 @@ const MAX_LOADED_CELLS: usize = 48;
 
 /// Returns the first four bytes, padded with zeroes, as an integer with the same sort order.
 pub(crate) fn head_of(suffix: &[u8]) -> u32 {
-    if let Some(head) = suffix.first_chunk() {
-        return u32::from_be_bytes(*head);
-    }
-    let mut padded = [0; 4];
-    padded[..suffix.len()].copy_from_slice(suffix);
-    u32::from_be_bytes(padded)
+    u32::from_be_bytes(match *suffix {
+        [a, b, c, d, ..] => [a, b, c, d],
+        [a, b, c] => [a, b, c, 0],
+        [a, b] => [a, b, 0, 0],
+        [a] => [a, 0, 0, 0],
+        [] => [0; 4],
+    })
 }
 
 fn slot_head(slot: &[u8; SLOT_BYTES]) -> u32 {
@@ -67,15 +68,9 @@ impl TreePage {
             }
         };
         let head = head_of(suffix);
-        let mut low = first;
-        let mut length = slots.len().saturating_sub(first);
-        while length > 0 {
-            let half = length / 2;
-            let right = slot_head(&slots[low + half]) < head;
-            low = if right { low + half + 1 } else { low };
-            length = if right { length - half - 1 } else { half };
-        }
-        if low == slots.len() || slot_head(&slots[low]) != head {
+        let searched = slots.get(first..).unwrap_or_default();
+        let low = first + searched.partition_point(|slot| slot_head(slot) < head);
+        if slots.get(low).is_none_or(|slot| slot_head(slot) != head) {
             return Err(low);
         }
         Ok((low, suffix))

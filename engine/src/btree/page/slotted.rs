@@ -170,8 +170,12 @@ impl TreePage {
         PAGE_BYTES - HEADER_BYTES - self.total_free()
     }
 
+    /// Skips empty parts, which are frequent, because each copy is a call.
+    #[inline]
     fn put_bytes(&mut self, at: usize, bytes: &[u8]) {
-        self.span_mut(at..at + bytes.len()).copy_from_slice(bytes);
+        if !bytes.is_empty() {
+            self.span_mut(at..at + bytes.len()).copy_from_slice(bytes);
+        }
     }
 
     /// Sets the prefix of a page without cells.
@@ -217,13 +221,19 @@ impl TreePage {
         );
         let offset = self.heap() - (2 + key_len + payload.len());
         let slot = self.slot_offset(index);
-        self.shift(slot..self.slot_offset(count), slot + SLOT_BYTES);
+        if index < count {
+            self.shift(slot..self.slot_offset(count), slot + SLOT_BYTES);
+        }
         self.set_u16(offset, payload.len() as u16 | flags);
         let key = offset + 2;
         self.put_bytes(key, suffix.0);
         self.put_bytes(key + suffix.0.len(), suffix.1);
         self.put_bytes(key + key_len, payload);
-        let head = head_of(self.span(key..key + key_len));
+        // Reading bytes that were just copied would stall the processor.
+        let head = match suffix {
+            (whole, []) | ([], whole) => head_of(whole),
+            _ => head_of(self.span(key..key + key_len)),
+        };
         self.put_bytes(slot, &head.to_le_bytes());
         self.set_u16(slot + 4, offset as u16);
         self.set_u16(slot + 6, key_len as u16);

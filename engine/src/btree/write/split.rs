@@ -87,7 +87,11 @@ pub(crate) fn split(
     let right = pages.page_mut(right_number);
     cells.fill(right, point..cells.count());
     let right = right.as_child(right_number);
-    cells.fill(pages.page_mut(number), 0..point);
+    // A leaf that keeps all its cells is rewritten only if that gains room.
+    let keeps_all = old.is_leaf() && index == point && point == old.count();
+    if !keeps_all || old.garbage() > 0 || cells.prefix_len(&(0..point)) != old.prefix_len() {
+        cells.fill(pages.page_mut(number), 0..point);
+    }
     Ok(Split {
         separator: cells.separator(point),
         right,
