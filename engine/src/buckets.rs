@@ -19,7 +19,23 @@ impl<const N: usize> Default for Buckets<N> {
     }
 }
 
+/// Adds the counter `other` to `total`. Most counters are 0, and cost no atomic addition.
+#[inline]
+pub fn absorb(total: &AtomicU64, other: &AtomicU64) {
+    if let count @ 1.. = other.load(Ordering::Relaxed) {
+        total.fetch_add(count, Ordering::Relaxed);
+    }
+}
+
 impl<const N: usize> Buckets<N> {
+    /// Adds the counts of `other`.
+    pub fn absorb(&self, other: &Self) {
+        for (total, other) in self.counts.iter().zip(&other.counts) {
+            absorb(total, other);
+        }
+        absorb(&self.sum, &other.sum);
+    }
+
     /// Counts a value `times` times. An index beyond the last bucket counts in the last bucket.
     pub(crate) fn add(&self, bucket: usize, value: u64, times: u64) {
         self.counts[bucket.min(N - 1)].fetch_add(times, Ordering::Relaxed);

@@ -107,7 +107,7 @@ pub use node::Node;
 pub use node::clock::wall_clock;
 #[doc(hidden)]
 pub use node::core_task::CoreTask;
-pub use node::handle::NodeHandle;
+pub use node::handle::{BorrowedAuth, NodeHandle};
 #[doc(hidden)]
 pub use node::metrics::{BUCKET_BOUNDS_US, Histogram, Metrics, OPERATIONS};
 #[doc(hidden)]

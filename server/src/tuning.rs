@@ -563,3 +563,12 @@ const _: () = assert!(is_shorter(DISCOVERY_BACKOFF_MIN, DISCOVERY_BACKOFF_MAX));
 const _: () = assert!(is_shorter(AGREEMENT_BACKOFF_MIN, AGREEMENT_BACKOFF_MAX));
 const _: () = assert!(is_shorter(RECONNECT_BACKOFF_MIN, PROCESS_DOWN_BACKOFF_MAX));
 const _: () = assert!(is_shorter(PROCESS_DOWN_BACKOFF_MAX, RECONNECT_BACKOFF_MAX));
+
+/// A thread notes the use of a token once in its time to live divided by this. So a token may expire
+/// that much early.
+pub(crate) const TOKEN_USE_DIVISOR: u32 = 1000;
+
+/// The fewest socket threads by default. With one, each page fault would stall all connections.
+pub(crate) const MIN_WORKERS: usize = 2;
+/// Memory of the machine or container for each socket thread by default.
+pub(crate) const WORKER_MEMORY_BYTES: usize = 64 << 20;

@@ -134,9 +134,9 @@ impl LoadPhase {
     /// Runs the phase. Merges the threads' ledgers into `memory` and returns their counts.
     pub(crate) async fn run(&self, memory: &mut Memory) -> Result<Counts> {
         let _stop = StopOnDrop(&self.control);
-        let barrier = Arc::new(Barrier::new(self.shape.threads));
+        let barrier = Arc::new(Barrier::new(self.shape.threads()));
         let mut results = Vec::new();
-        for thread in 0..self.shape.threads {
+        for thread in 0..self.shape.threads() {
             let (send, receive) = oneshot::channel();
             let worker = self.worker(thread, memory);
             let phase = self.clone();
@@ -183,10 +183,10 @@ impl LoadPhase {
         let shape = &self.shape;
         let ledger = memory.ledger.for_worker();
         let own = thread as u64;
-        let threads = shape.threads as u64;
+        let threads = shape.threads() as u64;
         let edge = |part| (u64::from(ledger.end()) * part / threads) as u32;
         let each = |kind| OpPlan::Each(kind, (edge(own)..edge(own + 1)).rev().collect());
-        let workload = |mix| Workload::new(&shape.describe(mix), &ledger, thread, shape.threads);
+        let workload = |mix| Workload::new(&shape.describe(mix), &ledger, thread, shape.threads());
         let random = |mix| OpPlan::Random(workload(mix).into());
         let plan = match self.work {
             Work::Fill => each(OpKind::Put { is_new: true }),
@@ -279,7 +279,7 @@ impl LoadPhase {
             match self.connect(number).await {
                 Ok(link) => {
                     links.push((number, link));
-                    number += self.shape.threads;
+                    number += self.shape.threads();
                 }
                 Err(_) if started.elapsed() < CONNECT_TIMEOUT => {
                     tokio::time::sleep(RETRY_BACKOFF).await

@@ -312,7 +312,7 @@ pub(crate) fn parameters(shape: &LoadShape) -> Value {
         "read_ratio": shape.read_ratio,
         "distribution": shape.distribution.map(name_of),
         "range_limit": shape.range_limit,
-        "threads": shape.threads,
+        "threads": shape.threads(),
         "to": name_of(shape.to),
         "properties": shape.properties.values(),
         "seed": shape.seed,

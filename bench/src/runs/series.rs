@@ -35,7 +35,7 @@ pub(crate) fn compared(ops: &[OpMix], shape: &LoadShape, latency: bool) -> Vec<L
     if latency {
         shape.clients = 1;
         shape.conns = 1;
-        shape.threads = 1;
+        shape.threads = Some(1);
         loads.extend(ops.iter().map(|op| (*op, shape.clone())));
     }
     loads

@@ -1,5 +1,6 @@
 //! The flags that describe a load.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use clap::{Args, FromArgMatches, ValueEnum};
@@ -71,9 +72,10 @@ pub(crate) struct LoadShape {
     /// Percent of gets in a mixed load.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(crate) read_ratio: u8,
-    /// Threads of the load generator. They share the connections evenly.
-    #[arg(long, default_value_t = 1, value_parser = some::<usize>)]
-    pub(crate) threads: usize,
+    /// Threads of the load generator. They share the connections evenly. The default is half of the
+    /// cores that it may use, and at most --conns.
+    #[arg(long, value_parser = some::<usize>)]
+    pub(crate) threads: Option<usize>,
     /// The cluster members that the clients connect to.
     #[arg(long, value_enum, default_value_t = Spread::All)]
     pub(crate) to: Spread,
@@ -204,12 +206,20 @@ impl LoadShape {
         KeySpace::new(KEY_PREFIX, own.key_bytes, self.keys, own.insert_order).map_err(Error::Usage)
     }
 
+    /// Returns the number of threads of the load generator.
+    pub(crate) fn threads(&self) -> usize {
+        static CORES: LazyLock<usize> =
+            LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+        self.threads
+            .unwrap_or_else(|| (*CORES / 2).min(self.conns).max(1))
+    }
+
     /// Rejects conflicting flag values.
     pub(crate) fn check(&self) -> Result<()> {
         self.key_space()?;
         let clients = self.clients;
         let conns = self.conns;
-        let threads = self.threads;
+        let threads = self.threads();
         let idle = "some connections would have no client";
         let rule = format!("--conns {conns} is more than --clients {clients}: {idle}");
         require(conns <= clients, &rule)?;

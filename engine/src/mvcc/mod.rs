@@ -101,7 +101,7 @@ pub use snapshot::{
 #[cfg(feature = "codecs")]
 pub use snapshot::{SnapshotFact, SnapshotFileError, SnapshotFileReader, SnapshotFileWriter};
 pub use space::{SpaceLine, SpaceQuery};
-pub use store::{CommandResponse, Published, Reader, Reply, Store, WriteTxn};
+pub use store::{BorrowedView, CommandResponse, Published, Reader, Reply, Store, WriteTxn};
 pub use txn::CompressedValues;
 pub use upgrade::is_outdated;
 pub use usage::{always_grows, may_grow};

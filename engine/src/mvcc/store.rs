@@ -1,9 +1,10 @@
 //! The store and its single writer.
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Instant;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use varve_types::{
     AlarmResponse, ApiError, ClusterVersion, Command, DeleteRangeResponse, KeyValue,
     LeaseGrantResponse, PutResponse, TxnResponse,
@@ -94,6 +95,29 @@ impl Reader {
     /// Returns the newest published state.
     pub fn view(&self) -> Arc<View> {
         self.newest.load_full()
+    }
+
+    /// Returns the newest published state for a short time.
+    pub fn borrow(&self) -> BorrowedView {
+        BorrowedView(self.newest.load())
+    }
+}
+
+/// A view that costs no write to its reference count, which all readers share. That holds for the
+/// first few that a thread has at once.
+pub struct BorrowedView(Guard<Arc<View>>);
+
+impl Deref for BorrowedView {
+    type Target = Arc<View>;
+
+    fn deref(&self) -> &Arc<View> {
+        &self.0
+    }
+}
+
+impl From<Arc<View>> for BorrowedView {
+    fn from(view: Arc<View>) -> Self {
+        Self(Guard::from_inner(view))
     }
 }
 

@@ -1,13 +1,15 @@
 //! The handle through which client connections and the transport use a node.
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use arc_swap::Guard;
 use bytes::Bytes;
 use varve_engine::backend::{Damage, ScrubStats};
 use varve_engine::layered::LayeredStore;
-use varve_engine::mvcc::View;
+use varve_engine::mvcc::{BorrowedView, View};
 use varve_engine::wal::WalStats;
 use varve_types::{ApiError, TxnRequest};
 
@@ -27,6 +29,17 @@ use crate::snapshot::incoming::IncomingSnapshot;
 use crate::status::Status;
 use crate::transport::SnapshotAnnouncement;
 use crate::tuning::MAX_QUEUED_PEER_BYTES;
+
+/// The users and roles, held without a write to the reference count that all requests share.
+pub struct BorrowedAuth(Guard<Arc<Auth>>);
+
+impl Deref for BorrowedAuth {
+    type Target = Auth;
+
+    fn deref(&self) -> &Auth {
+        &self.0
+    }
+}
 
 /// A handle to a running [`Node`](crate::Node), for client connections and for the transport.
 /// Cheap to clone.
@@ -60,7 +73,7 @@ impl NodeHandle {
         if !self.do_others_serve() {
             return None;
         }
-        self.applied_view().compress(txn, plain_bytes)
+        self.borrow_view().compress(txn, plain_bytes)
     }
 
     fn submit(&self, client: Option<u64>, proposal: Proposal) {
@@ -101,6 +114,11 @@ impl NodeHandle {
         })
     }
 
+    /// Returns whether any view from now on serves for [`NodeHandle::read_alone`].
+    pub fn decides_alone(&self) -> bool {
+        self.shared.decides_alone()
+    }
+
     /// Renews leases if `renew` is set, and answers with the remaining time of each. The answer
     /// comes from the leader, after a quorum has recorded the keep-alives.
     pub fn leases(&self, ids: Vec<i64>, renew: bool, responder: Responder<Vec<LeaseTime>>) {
@@ -119,6 +137,16 @@ impl NodeHandle {
     pub fn view(&self) -> Arc<View> {
         self.shared.catch_up();
         self.shared.view()
+    }
+
+    /// Waits as [`NodeHandle::view`] does.
+    pub fn catch_up(&self) {
+        self.shared.catch_up();
+    }
+
+    /// Returns [`NodeHandle::applied_view`] for a short time.
+    pub fn borrow_view(&self) -> BorrowedView {
+        self.shared.current.load().reader.borrow()
     }
 
     /// Returns the state of this member without the deferred entries, and so without a wait.
@@ -475,9 +503,9 @@ impl NodeHandle {
     }
 
     /// Returns the users and roles if permissions are checked. Otherwise the call is almost free.
-    pub fn enabled_auth(&self) -> Option<Arc<Auth>> {
+    pub fn enabled_auth(&self) -> Option<BorrowedAuth> {
         let auth = self.shared.auth.load();
-        auth.is_enabled().then(|| Arc::clone(&auth))
+        auth.is_enabled().then_some(BorrowedAuth(auth))
     }
 
     /// Asks the leader to change the membership. Answers with the new membership once this

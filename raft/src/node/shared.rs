@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use crossbeam::channel::Sender;
+use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
 use varve_engine::backend::{Damage, ScrubStats};
 use varve_engine::layered::LayeredStore;
@@ -57,12 +58,12 @@ pub(crate) struct Shared {
     /// The sender of the Raft event loop's input queue.
     inputs: Sender<TurnInput>,
     wake_core: WakeCore,
-    pub(super) core: CoreSlot,
+    pub(super) core: CachePadded<CoreSlot>,
     /// Whether the Raft event loop has work that waits for entries to be applied.
-    awaits_applier: AtomicBool,
+    awaits_applier: CachePadded<AtomicBool>,
     /// Whether the recent proposals came back to back from a few clients. If so, the apply thread clears
     /// the flag and [polls](super::polling) its queue before it sleeps, to save a wake-up.
-    pub(crate) should_applier_poll: AtomicBool,
+    pub(crate) should_applier_poll: CachePadded<AtomicBool>,
     /// The last entry that the core has ever deferred, unless a reader has given up on it.
     pub(crate) deferred_index: AtomicU64,
     pub(crate) observers: Observers,
@@ -80,9 +81,9 @@ pub(crate) struct Shared {
     pub(crate) last_summary: Mutex<Option<LogSummary>>,
     pub(crate) loading: Arc<Loading>,
     /// Bytes of proposals in the Raft event loop's input queue.
-    pub(crate) proposal_bytes: AtomicUsize,
+    pub(crate) proposal_bytes: CachePadded<AtomicUsize>,
     /// Bytes of other members' messages in the Raft event loop's input queue.
-    pub(crate) peer_bytes: AtomicUsize,
+    pub(crate) peer_bytes: CachePadded<AtomicUsize>,
     pub(crate) max_pending_bytes: usize,
     /// Whether the Raft event loop has exited.
     pub(crate) is_stopped: AtomicBool,
@@ -107,12 +108,29 @@ pub(crate) struct Shared {
     leader_lost_at: Mutex<Instant>,
 }
 
+/// Publishes a number that only the core changes. A store of the same value would take its cache line
+/// from the threads that read it for each request.
+fn set(cell: &AtomicU64, value: u64) {
+    if cell.load(Ordering::Relaxed) != value {
+        cell.store(value, Ordering::Relaxed);
+    }
+}
+
+/// Like [`set`], and returns whether the flag has changed.
+fn flag(cell: &AtomicBool, value: bool) -> bool {
+    let changes = cell.load(Ordering::Relaxed) != value;
+    if changes {
+        cell.store(value, Ordering::SeqCst);
+    }
+    changes
+}
+
 /// The newest [`ReplicaStatus`], field by field.
 #[derive(Default)]
 struct SharedStatus {
     term: AtomicU64,
     leader: AtomicU64,
-    last_index: AtomicU64,
+    last_index: CachePadded<AtomicU64>,
     is_learner: AtomicBool,
     decides_alone: AtomicBool,
     is_removed: AtomicBool,
@@ -141,9 +159,9 @@ impl Shared {
             identity: started.identity,
             inputs,
             wake_core,
-            core: CoreSlot::default(),
-            awaits_applier: AtomicBool::new(false),
-            should_applier_poll: AtomicBool::new(false),
+            core: CachePadded::default(),
+            awaits_applier: CachePadded::default(),
+            should_applier_poll: CachePadded::default(),
             deferred_index: AtomicU64::new(0),
             observers: Observers::default(),
             current: ArcSwap::from_pointee(Current::of(&started.store, number)),
@@ -155,8 +173,8 @@ impl Shared {
             summary_file: SummaryFile::new(config, started.identity),
             last_summary: Mutex::default(),
             loading: Arc::new(loading),
-            proposal_bytes: AtomicUsize::new(0),
-            peer_bytes: AtomicUsize::new(0),
+            proposal_bytes: CachePadded::default(),
+            peer_bytes: CachePadded::default(),
             max_pending_bytes: config.max_pending_bytes,
             is_stopped: AtomicBool::new(false),
             is_vacuum_awaited: AtomicBool::new(false),
@@ -252,8 +270,6 @@ impl Shared {
 
     /// Publishes the replica's status and metrics. `tick` is the replica's unit of time.
     pub(crate) fn set_status(&self, status: &ReplicaStatus, tick: Duration) {
-        let set = |cell: &AtomicU64, value: u64| cell.store(value, Ordering::Relaxed);
-        let flag = |cell: &AtomicBool, value: bool| cell.store(value, Ordering::Relaxed);
         let own = &self.status;
         let observed = || {
             (
@@ -279,8 +295,7 @@ impl Shared {
         flag(&own.do_others_serve, status.do_others_serve);
         set(&own.doubted_remover, status.doubted_remover);
         // Must be visible before any message of this turn leaves; see `NodeHandle::read`.
-        own.decides_alone
-            .store(status.decides_alone, Ordering::SeqCst);
+        flag(&own.decides_alone, status.decides_alone);
         let metrics = &*self.metrics;
         set(&metrics.committed_index, status.commit_index);
         let applied_index = &metrics.applied_index;
@@ -317,8 +332,7 @@ impl Shared {
         set(&metrics.log_waits_ms, waited_ms);
         self.set_stalls(status, waited_ms);
         // Comes last, so that whoever sees the refusal also sees its reason.
-        own.refuses_requests
-            .store(status.refuses_requests, Ordering::Release);
+        flag(&own.refuses_requests, status.refuses_requests);
         if observed() != before {
             self.observers.wake();
         }
@@ -326,8 +340,7 @@ impl Shared {
 
     /// Publishes whether the log and the store are stuck and the member is isolated, and logs each change.
     fn set_stalls(&self, status: &ReplicaStatus, waited_ms: u64) {
-        let changes = |cell: &AtomicBool, value| cell.swap(value, Ordering::Relaxed) != value;
-        if changes(&self.metrics.is_disk_stuck, status.is_disk_stuck) {
+        if flag(&self.metrics.is_disk_stuck, status.is_disk_stuck) {
             if status.is_disk_stuck {
                 tracing::error!(
                     "the disk is stuck: no log write has completed for {waited_ms} ms; until one \
@@ -338,7 +351,7 @@ impl Shared {
                 tracing::warn!("the disk completes log writes again");
             }
         }
-        if changes(&self.status.is_store_stuck, status.is_store_stuck) {
+        if flag(&self.status.is_store_stuck, status.is_store_stuck) {
             if status.is_store_stuck {
                 tracing::error!(
                     "the store applies no entries; until it does, this member sends its clients \
@@ -349,7 +362,7 @@ impl Shared {
                 tracing::warn!("the store applies entries again");
             }
         }
-        if changes(&self.metrics.is_isolated, status.is_isolated) {
+        if flag(&self.metrics.is_isolated, status.is_isolated) {
             if status.is_isolated {
                 tracing::error!(
                     "this member reaches no leader, and no quorum that elects one; until it does, it \

@@ -11,7 +11,7 @@ use h2::{Reason, RecvStream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use tokio::sync::mpsc::Receiver;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout};
 use varve::api::{self, Credentials, Failure, code};
 use varve::service::GivesUp;
 use varve::telemetry::metrics::{Call, Method};
@@ -203,12 +203,13 @@ impl OpenCall {
         let expired = async {
             // etcd's clients repeat a refused read at another member, if they have time left.
             if let Some(deadline) = deadline.filter(|_| is_read) {
-                sleep_until(deadline - (deadline - Instant::now()) / READ_RETRY_DIVISOR).await;
+                let early = deadline - (deadline - Instant::now()) / READ_RETRY_DIVISOR;
+                link.deadlines.reached(Some(early)).await;
                 if link.service.sends_clients_away() {
                     return ApiError::NoLeader.into();
                 }
             }
-            reached(deadline).await;
+            link.deadlines.reached(deadline).await;
             gives_up.store(true, Ordering::Relaxed);
             api::deadline_exceeded()
         };
@@ -319,14 +320,6 @@ impl OpenCall {
             call.set_code(outcome.as_ref().err().map_or(0, |failure| failure.code));
         }
         self.replies.end(outcome);
-    }
-}
-
-/// Waits until a deadline, if there is one.
-pub(crate) async fn reached(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => sleep_until(deadline).await,
-        None => pending().await,
     }
 }
 

@@ -12,12 +12,12 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, FusedFuture};
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{FuturesUnordered, repeat};
 use futures_util::{FutureExt, StreamExt};
-use h2::server::{Builder, SendResponse};
+use h2::server::{Builder, Connection, SendResponse};
 use h2::{Reason, RecvStream};
 use http::Request;
-use tokio::io::{AsyncRead, copy, sink};
+use tokio::io::{AsyncRead, AsyncWrite, copy, sink};
 use tokio::time::{sleep, timeout, timeout_at};
 use varve::client_port::Http2Client;
 use varve::memory::Stall;
@@ -57,12 +57,13 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
     }
     let link = CallContext::new(service, client.peer, client.serves_http, client.is_plain);
     let (mut input, output) = tokio::io::split(client.stream);
-    let output = SocketWriter::new(output, Stall::new(&service.memory));
+    let output = SocketWriter::new(output, Stall::new(&link.session.account));
     let stream = tokio::io::join(AnyAuthority::new(&mut input), &output);
     let mut connection = settings(service).handshake(stream).await?;
     let mut is_ready = pin!(until_open(&link).fuse());
     let mut leaves = pin!(leaving.wait_for(|leaves| *leaves).map(drop).fuse());
-    let mut dismissal = pin!(service.next_dismissal());
+    let mut dismissals = pin!(repeat(()).then(|()| service.next_dismissal()));
+    let mut timer = pin!(link.deadlines.run());
     let mut calls = FuturesUnordered::new();
     let mut table = WriteTable::default();
     let mut is_open = false;
@@ -73,14 +74,9 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
             if !is_open {
                 return Poll::Ready(Ok::<_, Box<dyn Error>>(()));
             }
-            // Skip `h2`'s GOAWAY if a redirect sends its own, because a second GOAWAY must not name
-            // a later call than the first.
-            if !link.turn_away.is_decided() {
-                connection.graceful_shutdown();
-            }
+            announce_stop(&link, &mut connection);
         }
-        while dismissal.poll_unpin(context).is_ready() {
-            dismissal.set(service.next_dismissal());
+        while dismissals.poll_next_unpin(context).is_ready() {
             if is_open && service.sends_clients_away() {
                 link.turn_away.decide();
             }
@@ -96,13 +92,13 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
         };
         loop {
             while let Poll::Ready(Some(())) = calls.poll_next_unpin(context) {}
+            let _ = timer.poll_unpin(context);
             let running = calls.len();
             if leaves.is_terminated() {
                 delay.update(service, &link.finite_calls, running > 0);
             }
-            for batch in link.session.take_batches() {
-                calls.push(Either::Right(batch as BoxFuture<'_, ()>));
-            }
+            let batches = link.session.take_batches().into_iter();
+            calls.extend(batches.map(|batch| Either::Right(batch as BoxFuture<'_, ()>)));
             if calls.len() > running {
                 continue;
             }
@@ -140,6 +136,17 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
         linger(service, &delay, input).await;
     }
     Ok(())
+}
+
+/// Sends `h2`'s GOAWAY, unless a redirect sends its own. A second GOAWAY must not name a later call
+/// than the first.
+fn announce_stop(
+    link: &CallContext,
+    connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
+) {
+    if !link.turn_away.is_decided() {
+        connection.graceful_shutdown();
+    }
 }
 
 /// Starts a request that is not gRPC. Returns the future that answers it.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use varve::api::Peer;
 use varve::service::{Service, Session};
 
+use crate::deadlines::Deadlines;
 use crate::finish::FiniteCalls;
 use crate::flow::LongWrites;
 use crate::turn_away::TurnAway;
@@ -18,6 +19,7 @@ pub(crate) struct CallContext {
     pub(crate) is_plain: bool,
     pub(crate) turn_away: TurnAway,
     pub(crate) long_writes: Arc<LongWrites>,
+    pub(crate) deadlines: Deadlines,
     pub(crate) finite_calls: FiniteCalls,
 }
 
@@ -33,6 +35,7 @@ impl CallContext {
             session: Session::new(service, &peer),
             turn_away: TurnAway::new(&peer.address),
             long_writes: LongWrites::new(service),
+            deadlines: Deadlines::default(),
             finite_calls: FiniteCalls::default(),
             peer,
             serves_http,

@@ -10,6 +10,7 @@ mod authority;
 mod call;
 mod connection;
 mod context;
+mod deadlines;
 mod finish;
 mod flow;
 mod methods;

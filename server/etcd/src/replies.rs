@@ -71,7 +71,7 @@ impl Replies {
         Self {
             respond,
             body: None,
-            stall: Stall::new(&link.service.memory),
+            stall: Stall::new(&link.session.account),
             is_eager: !link.service.memory.is_scarce(),
             is_inside_message: false,
             gives_up: GivesUp::default(),

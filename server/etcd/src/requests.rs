@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout};
 use varve::api::{Failure, code};
 use varve::memory::Charge;
-use varve::service::Service;
+use varve::service::Session;
 use varve::telemetry::metrics::{Method, add};
 use varve_etcd_api::{Body, protobuf};
 use varve_types::ApiError;
@@ -42,7 +42,7 @@ const HASHED_BYTES: usize = 1 << 10;
 
 /// The receiving half of a call.
 pub(crate) struct CallReceiver {
-    service: Arc<Service>,
+    session: Arc<Session>,
     method: Option<Method>,
     body: RecvStream,
     /// The call's `grpc-encoding` header, which names the algorithm of its compressed messages.
@@ -66,7 +66,7 @@ impl CallReceiver {
         encoding: Option<HeaderValue>,
     ) -> Result<Self, Failure> {
         Ok(Self {
-            service: Arc::clone(&link.service),
+            session: Arc::clone(&link.session),
             method,
             body,
             encoding,
@@ -101,7 +101,9 @@ impl CallReceiver {
         let (prefix, bytes) = self.unread.split_first_chunk::<PREFIX_BYTES>()?;
         let length = bytes.len();
         let is_whole = prefix[0] == 0 && prefix[1..] == (length as u32).to_be_bytes();
-        if !(is_whole && self.body.is_end_stream()) || length > self.service.limits.request_bytes {
+        if !(is_whole && self.body.is_end_stream())
+            || length > self.session.service.limits.request_bytes
+        {
             return None;
         }
         self.cover(length).ok()?;
@@ -118,8 +120,10 @@ impl CallReceiver {
 
     /// Consumes the message of [`CallReceiver::peek_one`]. Returns the call's memory charge.
     pub(crate) fn take_peeked(self) -> Charge {
-        self.service
+        self.session
+            .service
             .metrics
+            .own()
             .count_received(self.method, self.longest);
         self.charge
     }
@@ -147,7 +151,7 @@ impl CallReceiver {
         let mut prefix = self.take(PREFIX_BYTES).await?;
         let is_compressed = prefix.get_u8() != 0;
         let length = prefix.get_u32() as usize;
-        let most = self.service.limits.request_bytes + SLACK_BYTES;
+        let most = self.session.service.limits.request_bytes + SLACK_BYTES;
         if length > most {
             let text = format!("grpc: received message larger than max ({length} vs. {most})");
             return Err(Failure::new(code::RESOURCE_EXHAUSTED, text));
@@ -161,7 +165,11 @@ impl CallReceiver {
             bytes = self.inflate(&bytes, most)?;
         }
         self.cover(bytes.len())?;
-        self.service.metrics.count_received(self.method, length);
+        self.session
+            .service
+            .metrics
+            .own()
+            .count_received(self.method, length);
         let message = protobuf::read_request(bytes);
         message.map(Some).map_err(|why| self.malformed(&why))
     }
@@ -170,7 +178,7 @@ impl CallReceiver {
     /// request timeout.
     async fn await_turn(&mut self, length: usize) -> Result<(), ApiError> {
         // The last quarter of the memory is for running writes and for other requests.
-        let (used, limit) = self.service.memory.usage();
+        let (used, limit) = self.session.service.memory.usage();
         if used > limit / 4 * 3 && self.long_writes.has_paused() {
             return Err(ApiError::TooManyRequests);
         }
@@ -178,7 +186,7 @@ impl CallReceiver {
             .cover(CALL_BYTES + self.unread.len() + CALL_WINDOW_BYTES as usize)?;
         let turn = self
             .long_writes
-            .turn(length, self.service.request_timeout());
+            .turn(length, self.session.service.request_timeout());
         self.turn = Some(turn.await.ok_or(ApiError::TooManyRequests)?);
         self.charge.cover(CALL_BYTES)
     }
@@ -230,7 +238,8 @@ impl CallReceiver {
                 Ok(Err(failure)) => return Err(failure),
                 Err(_) => drop(self.turn.take_if(|_| self.long_writes.is_silent())),
             }
-            if awaited.elapsed() >= MESSAGE_STALL_TIMEOUT && self.service.memory.is_scarce() {
+            if awaited.elapsed() >= MESSAGE_STALL_TIMEOUT && self.session.service.memory.is_scarce()
+            {
                 return Err(ApiError::TooManyRequests.into());
             }
         }
@@ -266,7 +275,7 @@ impl CallReceiver {
     }
 
     fn malformed(&self, why: &str) -> Failure {
-        add(&self.service.metrics.malformed, 1);
+        add(&self.session.service.metrics.malformed, 1);
         let text = format!("grpc: error unmarshalling request: {why}");
         Failure::new(code::INTERNAL, text)
     }

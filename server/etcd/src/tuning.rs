@@ -91,3 +91,6 @@ pub(crate) const PAUSE_BASE: Duration = Duration::from_millis(800);
 /// Multiple of etcd's write latency that is added to the estimated write pause of a move.
 /// `varve-bench move` measures the base and this factor.
 pub(crate) const PAUSE_WRITES: u32 = 30;
+
+/// Time for which the calls of a connection share one timer, before each sets its own for its deadline.
+pub(crate) const SHARED_TIMER_PERIOD: Duration = Duration::from_millis(100);

@@ -22,7 +22,7 @@ use varve::service::BatchedWrite;
 use varve::telemetry::metrics::{Call, Method};
 use varve_etcd_api::{PutRequest, TxnRequest};
 
-use crate::call::{CallMetadata, OpenCall, reached};
+use crate::call::{CallMetadata, OpenCall};
 use crate::context::CallContext;
 use crate::methods::{self, EncodedReply, Route};
 use crate::replies::gone;
@@ -163,7 +163,7 @@ async fn answer_batch(link: &CallContext, mut rows: Vec<Row>) {
         tokio::select! {
             biased;
             () = ended => break,
-            () = reached(deadline) => {}
+            () = link.deadlines.reached(deadline) => {}
             () = poll_fn(|context| end_canceled(link, &mut rows, context)) => {}
         }
         let now = Instant::now();
@@ -210,7 +210,7 @@ async fn deliver(link: &CallContext, mut call: OpenCall, reply: Bytes) {
     let outcome = tokio::select! {
         biased;
         outcome = call.deliver(link, EncodedReply::One(reply, Vec::new())) => outcome,
-        () = reached(deadline) => Err(api::deadline_exceeded()),
+        () = link.deadlines.reached(deadline) => Err(api::deadline_exceeded()),
     };
     call.end(link, outcome);
 }

@@ -20,9 +20,13 @@ use crate::telemetry::metrics::{Kind, Kinds, Metrics};
 pub(super) fn counted(metrics: &Metrics, kind: Kind) -> impl FnOnce(bool) {
     let mut kinds = Kinds::default();
     kinds[kind as usize] = 1;
-    metrics.count_requests(&kinds);
+    metrics.own().count_requests(&kinds);
     let started = Instant::now();
-    move |is_success| metrics.observe_reads(&kinds, started.elapsed(), is_success)
+    move |is_success| {
+        metrics
+            .own()
+            .observe_reads(&kinds, started.elapsed(), is_success)
+    }
 }
 
 pub async fn put(gate: &Gate, put: PutRequest) -> Answer<PutResponse> {
@@ -63,7 +67,7 @@ pub async fn txn(gate: &Gate, message: TxnRequest) -> Answer<TxnResponse> {
     let written = {
         let txn = message.request()?;
         if txn.is_read_only() {
-            gate.node().metrics.count_read_txn(&txn);
+            gate.node().metrics.own().count_read_txn(&txn);
             let answered = counted(&gate.node().metrics, Kind::Txn);
             let read = Box::pin(read_txn(gate, &txn)).await;
             answered(read.is_ok());
@@ -126,11 +130,11 @@ impl TwoStepWrite for TxnRequest {
 }
 
 async fn read_txn(gate: &Gate, txn: &varve_types::TxnRequest<'_>) -> Result<WriteOutcome, Failure> {
-    let (service, read) = (gate.read(&Request::Txn(txn.clone()), txn.is_serializable())).await?;
-    if let Some(outcome) = service.read_short_txn(&read.view, txn)? {
+    let (service, view) = (gate.read(&Request::Txn(txn.clone()), txn.is_serializable())).await?;
+    if let Some(outcome) = service.read_short_txn(&view, txn)? {
         return Ok(outcome);
     }
-    drop(read);
+    drop(view);
     Ok(service.read_long_txn(txn).await?)
 }
 

@@ -73,13 +73,14 @@ pub(crate) fn own_load(service: &Service) -> MemberLoad {
         id: service.identity.member_id,
         ..Member::default()
     });
+    let clients = metrics.total();
     let used = Kind::ALL
         .into_iter()
-        .filter(|kind| metrics.requests(*kind) > 0);
+        .filter(|kind| clients.requests(*kind) > 0);
     let requests = used.map(|kind| RequestLoad {
         kind: kind.label().to_owned(),
-        count: metrics.requests(kind),
-        latency: metrics.latency(kind).counts.to_vec(),
+        count: clients.requests(kind),
+        latency: clients.latency(kind).counts.to_vec(),
     });
     MemberLoad {
         version: VERSION.to_owned(),

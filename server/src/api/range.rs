@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use varve_engine::mvcc::{View, validate_range};
+use varve_engine::mvcc::{BorrowedView, validate_range};
 use varve_etcd_api::{RangeRequest, RangeResponse, ResponseHeader};
 use varve_protocol::Request;
 use varve_types::{ApiError, KeyValueRef};
@@ -33,11 +33,11 @@ pub struct RangeReply {
     pub(crate) header: ResponseHeader,
     range: RangeRequest,
     /// The read view of the store from which the first keys are read. `None` once reading has begun.
-    view: Option<Arc<View>>,
+    view: Option<BorrowedView>,
     /// The progress of the range scan: its cursor, and the revision at which it reads.
     position: ReplyProgress,
     /// The memory reservation for the keys that a sorted range read buffers before it sends them.
-    share: Share,
+    share: Option<Share>,
 }
 
 impl RangeReply {
@@ -65,19 +65,19 @@ impl RangeReply {
     async fn new(gate: &Gate, range: RangeRequest) -> Result<Self, Failure> {
         let request = range.request()?;
         validate_range(&request)?;
-        let (service, mut read) = (gate.read(&Request::Range(request), range.serializable)).await?;
-        if cold::is_cold_get(&read.view, &request) {
-            drop(read.view);
+        let (service, mut view) = (gate.read(&Request::Range(request), range.serializable)).await?;
+        if cold::is_cold_get(&view, &request) {
+            drop(view);
             Box::pin(service.fetch(request.key.to_vec())).await;
-            read.view = service.next_view(&|check| request.needs(check))?;
+            view = service.next_view(&|check| request.needs(check))?.into();
         }
         Ok(Self {
             service: service.clone(),
-            header: (&service.header(read.view.revision(), read.term)).into(),
+            header: (&service.header(view.revision(), service.term())).into(),
             range,
-            view: Some(read.view),
+            view: Some(view),
             position: Default::default(),
-            share: Share::new(Arc::clone(&service.memory)),
+            share: None,
         })
     }
 
@@ -100,12 +100,16 @@ impl RangeReply {
             }
             let first = self.view.take();
             let position = &mut self.position;
-            let end = service.range_piece(first.as_ref(), &request, position, |kv| {
+            let end = service.range_piece(first.as_deref(), &request, position, |kv| {
                 make_room(out, kv.encoded_len());
                 write(kv, out);
                 out.len()
             })?;
-            if !self.share.cover(position.cursor.held_bytes()) {
+            let held = position.cursor.held_bytes();
+            if held > 0 && self.share.is_none() {
+                self.share = Some(Share::new(Arc::clone(&service.memory)));
+            }
+            if self.share.as_mut().is_some_and(|share| !share.cover(held)) {
                 add(&service.metrics.memory_refusals, 1);
                 return Err(ApiError::TooManyRequests.into());
             }

@@ -143,7 +143,7 @@ impl WatchCall<'_> {
         if let Some(create) = request.create_request {
             let mut kinds = Kinds::default();
             kinds[Kind::Watch as usize] = 1;
-            self.service.metrics.count_requests(&kinds);
+            self.service.metrics.own().count_requests(&kinds);
             if let Err(cancel_reason) = self.create(gate, &create).await? {
                 let refused = WatchResponse {
                     canceled: true,
@@ -449,7 +449,7 @@ impl OpenWatch {
                 MessageEnd::NoMemory(_) => return Err(ApiError::TooManyRequests.into()),
                 _ => return Ok(end == MessageEnd::Complete && self.cursor.settle()),
             }
-            add(&service.metrics.events_sent, draft.count as u64);
+            add(&service.metrics.own().events_sent, draft.count as u64);
             let mut next = message(service, self.cursor.revision().min(last), id);
             next.fragment = is_fragment;
             self.report.note_events();

@@ -59,6 +59,7 @@ use varve_raft::InitialCluster;
 use crate::memory::{fitting_connections, fitting_watches, memory_bytes};
 pub use crate::telemetry::audit::AuditOptions;
 pub use crate::telemetry::logging::{LogLevel, LogOptions, Output, RotationOptions};
+use crate::tuning::{MIN_WORKERS, WORKER_MEMORY_BYTES};
 
 /// The result of parsing the command line.
 #[derive(Debug)]
@@ -213,15 +214,28 @@ fn data_dir(config: &Config, given: &[&str]) -> Result<PathBuf, LocationError> {
     location::find(configured.unwrap_or(&config.called.data_dir(&config.name)))
 }
 
-/// Lowers the default limits of watches and connections on a machine with little memory.
-fn fit_defaults_to_memory(config: &mut Config, given: &[&str]) {
+/// Fits the default numbers of threads, watches and connections to the machine or container.
+fn fit_defaults_to_machine(config: &mut Config, given: &[&str]) {
     let memory = memory_bytes();
+    if config.workers == 0 {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        config.workers = fitting_workers(cores, memory);
+    }
     if !given.contains(&"max-watches") {
         config.max_watches = config.max_watches.min(fitting_watches(memory));
     }
     if !given.contains(&"max-connections") {
         config.max_connections = config.max_connections.min(fitting_connections(memory));
     }
+}
+
+/// Returns the default number of socket threads. A `memory_bytes` of 0 is unknown.
+fn fitting_workers(cores: usize, memory_bytes: usize) -> u16 {
+    let fitting = match memory_bytes {
+        0 => cores,
+        bytes => cores.min(bytes / WORKER_MEMORY_BYTES),
+    };
+    u16::try_from(fitting.max(MIN_WORKERS)).unwrap_or(u16::MAX)
 }
 
 /// Sets defaults that depend on other settings.
@@ -236,7 +250,7 @@ fn finish(config: &mut Config, given: &[&str]) -> Result<(), DefaultsError> {
         ));
         config.max_request_bytes = validate::MAX_REQUEST_BYTES;
     }
-    fit_defaults_to_memory(config, given);
+    fit_defaults_to_machine(config, given);
     if config.called == Called::Etcd && given.contains(&"logger") && !given.contains(&"log-format")
     {
         config.log.is_json = config.is_zap;
@@ -602,5 +616,12 @@ mod tests {
             taken > rounds / 20 && refused > rounds / 20,
             "{taken} taken, {refused} refused"
         );
+    }
+
+    #[test]
+    fn the_socket_threads_follow_the_cores_as_far_as_memory_allows() {
+        let cases = [(1, 8192), (64, 8192), (64, 256), (64, 64), (64, 0)];
+        let workers = cases.map(|(cores, mib)| fitting_workers(cores, mib << 20));
+        assert_eq!(workers, [2, 64, 4, 2, 64]);
     }
 }

@@ -487,8 +487,9 @@ settings! {
         ])?;
     Storage "scrub-interval" = "24h" => scrub_interval: duration,
         "Period over which the background scrub verifies all of the node's files. 0 to disable.";
-    Process "workers" = "2" => workers: positive,
-        "Number of network I/O threads.";
+    Process "workers" = "0" => workers: number,
+        "Number of network I/O threads. 0 means one for each core that the process may use, but at\n\
+         least 2, and at most one for each 64 MiB of the machine's or container's memory.";
     Process "watch-progress-notify-interval" = "10m",
         "Interval between progress notifications of an idle watch.",
         |config, text| config.watch_progress_interval = match duration(text)? {

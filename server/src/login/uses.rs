@@ -7,7 +7,8 @@
 //!   to this member.
 //! - Members and the file identify a token by a hash, which cannot be used to log in.
 
-use std::collections::HashMap;
+use std::cell::RefCell;
+use std::collections::{HashMap, HashSet};
 use std::fmt::Write as _;
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -19,7 +20,10 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use parking_lot::Mutex;
 use ring::digest;
+use thread_local::ThreadLocal;
 use varve_client::boot_clock;
+
+use crate::tuning::TOKEN_USE_DIVISOR;
 
 /// Maximum number of tokens whose last use a member remembers.
 const MAX_SEEN: usize = 100_000;
@@ -39,6 +43,9 @@ pub(crate) struct Uses {
     file: Mutex<PathBuf>,
     /// The expiry of each auth token, as time since the machine booted. Each use of a token postpones it.
     ends: Mutex<HashMap<Id, Duration>>,
+    /// The tokens whose use each thread has noted since some time. It does not note them again for a
+    /// moment, because all threads share the lock of `ends`.
+    recent: ThreadLocal<RefCell<(Duration, HashSet<Id>)>>,
     /// The start time of this member's last complete poll of its peers for recently used auth tokens. It is
     /// locked during a poll, so that only one runs at a time.
     pub(crate) asked: tokio::sync::Mutex<Option<Instant>>,
@@ -54,6 +61,7 @@ impl Uses {
             ttl,
             file: Mutex::new(file),
             ends: Mutex::default(),
+            recent: ThreadLocal::new(),
             asked: tokio::sync::Mutex::default(),
         };
         uses.restore(&text, clock(), boot_clock());
@@ -77,8 +85,15 @@ impl Uses {
 
     /// Notes the use of a token that was issued `age` seconds ago. Returns whether it is still valid.
     pub(super) fn note(&self, code: &[u8], age: i64, now: Duration) -> bool {
-        let mut ends = self.ends.lock();
         let id = id(code);
+        let (since, recent) = &mut *self.recent.get_or_default().borrow_mut();
+        if !(*since..*since + self.ttl / TOKEN_USE_DIVISOR).contains(&now) {
+            *since = now;
+            recent.clear();
+        } else if recent.contains(&id) {
+            return true;
+        }
+        let mut ends = self.ends.lock();
         let is_new = age <= i64::try_from(self.ttl.as_secs()).unwrap_or(i64::MAX);
         if !is_new && ends.get(&id).is_none_or(|end| *end < now) {
             ends.remove(&id);
@@ -93,6 +108,7 @@ impl Uses {
             }
         }
         ends.insert(id, now + self.ttl);
+        recent.insert(id);
         true
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::ClientMemory;
+use super::Account;
 use crate::tuning::OUTPUT_STALL_TIMEOUT;
 
 /// Divides the time in which a client holds memory into periods, and counts its progress in each.
@@ -68,15 +68,15 @@ impl StallDetector {
 
 /// Fails an output stream that makes no progress for a whole period while memory is scarce.
 pub struct Stall {
-    memory: Arc<ClientMemory>,
+    account: Arc<Account>,
     detector: StallDetector,
 }
 
 impl Stall {
     /// Creates a detector for an output stream that is not stalled.
-    pub fn new(memory: &Arc<ClientMemory>) -> Self {
+    pub fn new(account: &Arc<Account>) -> Self {
         Self {
-            memory: Arc::clone(memory),
+            account: Arc::clone(account),
             detector: StallDetector::new(OUTPUT_STALL_TIMEOUT),
         }
     }
@@ -90,7 +90,7 @@ impl Stall {
     ) -> Poll<io::Result<T>> {
         if written.is_ready() {
             self.detector.stop();
-        } else if self.detector.poll_ended(context) && self.memory.is_scarce() {
+        } else if self.detector.poll_ended(context) && self.account.is_memory_scarce() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         written

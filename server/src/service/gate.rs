@@ -13,10 +13,11 @@ use std::sync::{Arc, OnceLock};
 use futures_util::FutureExt;
 use futures_util::future::Either;
 use parking_lot::Mutex;
+use varve_engine::mvcc::BorrowedView;
 use varve_protocol::{
     AuthenticateRequest, AuthenticateResponse, LeaseKeepAliveResponse, Request, WireError,
 };
-use varve_raft::{ReadView, Stages};
+use varve_raft::Stages;
 use varve_types::{ApiError, Command};
 
 use super::credentials::PasswordCheck;
@@ -136,7 +137,10 @@ impl Gate {
 
     /// Records the outcome of the admitted request, and logs it if it was slow.
     pub fn finish(&self, call: Option<&Call>, request_bytes: usize, error: Option<&str>) {
-        add(&self.service.metrics.failed, u64::from(error.is_some()));
+        add(
+            &self.service.metrics.own().failed,
+            u64::from(error.is_some()),
+        );
         if let Some(pending) = self.pending.lock().take() {
             pending.end(error.as_ref().map(|error| error as &dyn Display));
         }
@@ -251,23 +255,31 @@ impl Gate {
         outcome.stages.map(|stages| self.stages.set(stages));
     }
 
-    /// Admits a read, and returns a view that it shares with the other reads of its connection.
+    /// Admits a read, and returns a view for it. Linearizable reads of one connection wait together.
     pub(crate) async fn read(
         &self,
         request: &Request<'_>,
         serializable: bool,
-    ) -> Result<(&Guarded, ReadView), WireError> {
+    ) -> Result<(&Guarded, BorrowedView), WireError> {
         let service = self.admit(request).await?;
-        let read = match &self.session {
-            Some(session) if !serializable => match session.view(service).await {
-                Err(ApiError::NoLeader) => service.newest_view(false).await?,
-                read => read?,
-            },
-            _ => service.newest_view(serializable).await?,
-        };
+        if serializable {
+            service.node.catch_up();
+        } else if !service.node.decides_alone() {
+            let confirmed = match &self.session {
+                Some(session) => Some(session.confirm().await),
+                None => None,
+            };
+            match confirmed {
+                None | Some(Err(ApiError::NoLeader)) => {
+                    Box::pin(service.newest_view(false)).await?;
+                }
+                Some(confirmed) => confirmed?,
+            }
+        }
+        let view = service.node.borrow_view();
         let auth = service.auth();
-        service.check(auth.as_deref(), &read.view, &|check| request.needs(check))?;
-        Ok((service, read))
+        service.check(auth.as_deref(), &view, &|check| request.needs(check))?;
+        Ok((service, view))
     }
 
     /// Admits a login. Returns the service handle for the user that it names, and a token for that

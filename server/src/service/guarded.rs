@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use varve_engine::mvcc::View;
 use varve_protocol::WireError;
-use varve_raft::{Auth, Proposal, Replies, Responder};
+use varve_raft::{Auth, BorrowedAuth, Proposal, Replies, Responder};
 use varve_types::{ApiError, Caller, Check, Command, push_command};
 
 use super::{Peer, Service, ask, encoded, random_id};
@@ -185,7 +185,7 @@ impl Guarded {
 
     /// Returns the users and roles, or `None` if this client needs no permission checks. They are
     /// at least as new as any view that the caller has.
-    pub(crate) fn auth(&self) -> Option<Arc<Auth>> {
+    pub(crate) fn auth(&self) -> Option<BorrowedAuth> {
         self.0.caller.as_ref()?;
         self.node.enabled_auth()
     }
@@ -209,7 +209,10 @@ impl Guarded {
     /// Checks the client's permissions against the newest state that this member knows.
     pub(crate) fn check_now(&self, needs: &Needs<'_>) -> Result<(), WireError> {
         match self.auth() {
-            Some(auth) => self.check(Some(&auth), &self.node.view(), needs),
+            Some(auth) => {
+                self.node.catch_up();
+                self.check(Some(&auth), &self.node.borrow_view(), needs)
+            }
             None => Ok(()),
         }
     }

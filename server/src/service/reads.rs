@@ -22,7 +22,7 @@ pub(crate) const PIECE_BYTES: usize = 256 << 10;
 impl Service {
     /// Answers with one view for linearizable reads that arrived together.
     pub(crate) fn read_batch(&self, responder: Responder<ReadView>) {
-        add(&self.metrics.read_batches, 1);
+        add(&self.metrics.own().read_batches, 1);
         self.node.read(responder);
     }
 }
@@ -181,7 +181,7 @@ impl Guarded {
         let end = cold::scan(view, || {
             self.paging.step(view, request, position, &mut visit)
         });
-        started.inspect(|started| self.metrics.range_times.observe(started.elapsed(), 1));
+        started.inspect(|started| self.metrics.own().range_times.observe(started.elapsed(), 1));
         end.map_err(|error| self.wire_error(&error, view))
     }
 }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 use varve_protocol::WireError;
-use varve_raft::ReadView;
 use varve_types::{ApiError, Command};
 
 use super::{
@@ -84,6 +83,8 @@ impl Drop for BatchedWrite {
 
 /// The state that the requests of one connection share.
 pub struct Session {
+    /// The node. A request holds the session instead, because all threads share this reference count.
+    pub service: Arc<Service>,
     /// The account of the memory that the connection holds from the client memory budget.
     pub account: Arc<Account>,
     open: Mutex<OpenBatches>,
@@ -96,21 +97,21 @@ struct OpenBatches {
     writes: Writes<Arc<SharedBatch>>,
     /// A scratch buffer in which each write is encoded before it joins a batch.
     body: Vec<u8>,
-    /// The slot through which a batch of linearizable reads receives one shared read view of the store.
-    /// `None` until a read joins the next batch.
-    view: Option<Arc<SetOnce<Result<ReadView, ApiError>>>>,
+    /// The outcome of a batch of linearizable reads. `None` until a read joins the next batch.
+    reads: Option<Arc<SetOnce<Result<(), ApiError>>>>,
 }
 
 impl Session {
     /// Begins the session of a new connection.
     pub fn new(service: &Arc<Service>, peer: &Peer) -> Arc<Self> {
         Arc::new(Self {
+            service: Arc::clone(service),
             account: service.account(),
             open: Mutex::new(OpenBatches {
                 client: Guarded::for_peer(service, peer, Patience::Always),
                 writes: Writes::default(),
                 body: Vec::new(),
-                view: None,
+                reads: None,
             }),
         })
     }
@@ -171,13 +172,10 @@ impl Session {
         })
     }
 
-    /// Waits for a view with every write that any member acknowledged before this call.
-    pub(super) async fn view(&self, service: &Service) -> Result<ReadView, ApiError> {
-        if let Some(read) = service.node.read_alone() {
-            return Ok(read);
-        }
-        let view = Arc::clone(self.open.lock().view.get_or_insert_default());
-        view.wait().await.clone()
+    /// Waits until this member has applied every write that any member acknowledged before this call.
+    pub(super) async fn confirm(&self) -> Result<(), ApiError> {
+        let reads = Arc::clone(self.open.lock().reads.get_or_insert_default());
+        *reads.wait().await
     }
 
     /// Closes the open batches and returns them. The frontend must run each to completion, or drop
@@ -190,11 +188,11 @@ impl Session {
         open.body = Vec::new();
         let writes = open.writes.batches.drain(..);
         let mut batches: Vec<_> = writes.map(|it| self.commit(&open.client, it)).collect();
-        if let Some(view) = open.view.take() {
+        if let Some(reads) = open.reads.take() {
             let client = open.client.clone();
             batches.push(Box::pin(async move {
                 let read = super::ask(|responder| client.read_batch(responder)).await;
-                drop(view.set(read));
+                let _ = reads.set(read.map(drop));
             }));
         }
         batches

@@ -167,7 +167,7 @@ impl<W: Send + 'static> ClientBatch<W> {
         let client = self.client;
         let count = self.count;
         let kinds = self.kinds;
-        client.metrics.count_requests(&kinds);
+        client.metrics.own().count_requests(&kinds);
         let node = self.steps.is_physical.then(|| client.node.clone());
         let steps = std::mem::take(&mut self.steps);
         let prepared = client.prepare(steps, self.likely_reply_bytes).await;
@@ -190,8 +190,8 @@ impl<W: Send + 'static> ClientBatch<W> {
         if let Some(error) = refusal {
             return respond(Err(error));
         }
-        add(&client.metrics.proposals, 1);
-        add(&client.metrics.proposed_commands, count as u64);
+        add(&client.metrics.own().proposals, 1);
+        add(&client.metrics.own().proposed_commands, count as u64);
         let mut responder =
             Responder::new(move |replies: Result<Replies, _>| match (node, replies) {
                 (Some(node), Ok(replies)) if replies.replies.iter().all(|it| it.result.is_ok()) => {
@@ -227,7 +227,9 @@ impl Committed {
         service: &Service,
     ) -> impl Iterator<Item = Result<WriteOutcome, WireError>> {
         let metrics = &service.metrics;
-        metrics.observe_writes(&self.kinds, self.started.elapsed(), self.replies.is_ok());
+        metrics
+            .own()
+            .observe_writes(&self.kinds, self.started.elapsed(), self.replies.is_ok());
         let mut answer = (self.replies).map(|all| (all.replies.into_iter(), all.term, all.stages));
         (0..self.count).map(move |_| {
             let (replies, term, stages) = answer.as_mut().map_err(|error| *error)?;

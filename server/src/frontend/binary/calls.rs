@@ -2,8 +2,6 @@
 //! requests of the same kind cost one counter update. Other requests are counted by their own
 //! tasks.
 
-use std::sync::Arc;
-
 use varve_protocol::{ErrorCode, Flags, first_encoded};
 
 use super::batches::is_batched;
@@ -31,7 +29,7 @@ fn method_of(opcode: u8) -> Option<Method> {
 
 impl Calls {
     /// Records a received request.
-    pub(super) fn received(&mut self, metrics: &Arc<Metrics>, opcode: u8) {
+    pub(super) fn received(&mut self, metrics: &Metrics, opcode: u8) {
         if opcode != self.requests.0 {
             self.count_requests(metrics);
         }
@@ -39,12 +37,14 @@ impl Calls {
     }
 
     /// Adds the recorded requests to the metrics.
-    pub(super) fn count_requests(&mut self, metrics: &Arc<Metrics>) {
+    pub(super) fn count_requests(&mut self, metrics: &Metrics) {
         let (opcode, count) = std::mem::take(&mut self.requests);
         match method_of(opcode) {
-            Some(method) if method.is_unary() => add(&metrics.calls.of(method).started, count),
+            Some(method) if method.is_unary() => {
+                add(&metrics.own().calls.of(method).started, count)
+            }
             Some(method) => {
-                add(&metrics.calls.of(method).messages[0], count);
+                add(&metrics.own().calls.of(method).messages[0], count);
                 let stream = &mut self.streams[usize::from(method != Method::Watch)];
                 stream.get_or_insert_with(|| Call::stream(metrics, method));
             }
@@ -55,8 +55,8 @@ impl Calls {
     /// Counts the new replies in the output.
     pub(super) fn count_replies(&mut self, metrics: &Metrics, out: &[u8]) {
         let count_run = |((opcode, code), count)| match method_of(opcode) {
-            Some(method) if method.is_unary() => metrics.calls.handled(method, code, count),
-            Some(method) => add(&metrics.calls.of(method).messages[1], count),
+            Some(method) if method.is_unary() => metrics.own().calls.handled(method, code, count),
+            Some(method) => add(&metrics.own().calls.of(method).messages[1], count),
             None => {}
         };
         let mut run = ((0, 0), 0);
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn metrics_count_each_request_once_under_its_status_code() {
-        let metrics = Arc::<Metrics>::default();
+        let metrics = Metrics::default();
         let mut calls = Calls::default();
         let requests = [
             opcode::PUT,
@@ -124,14 +124,14 @@ mod tests {
         assert_eq!(calls.seen, out.len());
         let load = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
         let counts = |method| {
-            let counters = metrics.calls.of(method);
+            let counters = metrics.own().calls.of(method);
             let handled = [0, 14].map(|code: usize| load(&counters.handled[code]));
             (load(&counters.started), handled)
         };
         assert_eq!(counts(Method::Put), (3, [2, 1]));
         assert_eq!(counts(Method::Status), (0, [0, 0]), "its task counts it");
         assert_eq!(counts(Method::LeaseKeepAlive), (1, [0, 0]));
-        let renewals = &metrics.calls.of(Method::LeaseKeepAlive).messages[0];
+        let renewals = &metrics.own().calls.of(Method::LeaseKeepAlive).messages[0];
         assert_eq!(load(renewals), 1);
         drop(calls);
         assert_eq!(counts(Method::LeaseKeepAlive), (1, [1, 0]));

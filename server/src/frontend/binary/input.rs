@@ -51,7 +51,7 @@ impl Connection {
         self.departures.input_arrived();
         self.input.filled += count;
         self.memory.stall.moved(count);
-        add(&self.service.metrics.received_bytes, count as u64);
+        add(&self.service.metrics.own().received_bytes, count as u64);
         self.take_frames();
         Poll::Ready(Ok(()))
     }

@@ -150,7 +150,7 @@ impl Connection {
                 return Err(ApiError::RequestTooLarge.into());
             }
             Request::Txn(txn) => {
-                self.service.metrics.count_read_txn(txn);
+                self.service.metrics.own().count_read_txn(txn);
                 to.push_read(frame, Kind::Txn, txn.is_serializable());
                 return Ok(());
             }
@@ -207,7 +207,7 @@ impl Connection {
 
     /// Proposes the writes, and starts the reads and the keep-alives.
     pub(super) fn submit_batches(&mut self, mut batches: Batches) {
-        self.service.metrics.count_requests(&batches.others);
+        self.service.metrics.own().count_requests(&batches.others);
         if batches.must_confirm {
             self.confirm();
         }

@@ -211,7 +211,7 @@ impl Connection {
         let written = self.out.poll_write(&mut self.stream, context)?;
         if written > 0 {
             self.memory.stall.moved(written);
-            add(&self.service.metrics.sent_bytes, written as u64);
+            add(&self.service.metrics.own().sent_bytes, written as u64);
         }
         self.tasks.sent(written);
         self.calls.seen = self.out.bytes.len();

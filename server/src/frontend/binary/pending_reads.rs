@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use varve_engine::mvcc::View;
 use varve_protocol::Frame;
-use varve_raft::Auth;
+use varve_raft::BorrowedAuth;
 use varve_types::ResponseHeader;
 
 use super::limits::LimitShare;
@@ -34,7 +34,7 @@ pub(super) struct Reads {
     pub(super) slowest: (usize, Duration),
     /// The read view, response header and permissions with which this batch of reads is answered. They are
     /// dropped after each poll, so that a slow client pins no old pages; remaining reads get a newer view.
-    pub(super) source: Option<(Arc<View>, ResponseHeader, Option<Arc<Auth>>)>,
+    pub(super) source: Option<(Arc<View>, ResponseHeader, Option<BorrowedAuth>)>,
 }
 
 impl Reads {

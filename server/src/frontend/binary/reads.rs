@@ -33,7 +33,7 @@ impl Connection {
         if reads.requests.is_empty() {
             return;
         }
-        self.service.metrics.count_requests(&reads.kinds);
+        self.service.metrics.own().count_requests(&reads.kinds);
         let load = (self.in_flight).add(reads.requests.len(), reads.bodies.len(), 0);
         reads.times = Some([Instant::now(); 2].into());
         if is_local {
@@ -232,7 +232,9 @@ impl Connection {
         let (RequestTag { opcode, .. }, body) = reads.get(reads.slowest.0);
         let took = started.elapsed();
         let metrics = &self.service.metrics;
-        metrics.observe_reads(&reads.kinds, took, error.is_none());
+        metrics
+            .own()
+            .observe_reads(&reads.kinds, took, error.is_none());
         if let Some(method) = Method::of_request(opcode, &[])
             && let Some(mut line) = self.service.slow_line(method, took)
             && let Ok(request) = Request::decode(opcode, body)

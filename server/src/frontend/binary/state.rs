@@ -104,7 +104,7 @@ impl Connection {
 
     /// Answers a request with an error.
     pub(super) fn refuse(&mut self, request: RequestTag, error: impl Into<WireError>) {
-        add(&self.service.metrics.failed, 1);
+        add(&self.service.metrics.own().failed, 1);
         let mut error = error.into();
         if error.api() == Some(ApiError::NoSpace)
             && self.service.node.lacks_space()

@@ -108,7 +108,7 @@ impl Connection {
                 }
             }
             add(
-                &service.metrics.failed,
+                &service.metrics.own().failed,
                 renewed.map_or(leases.len() as u64, |_| 0),
             );
             inbox.deliver(load, Delivery::Task(reply));

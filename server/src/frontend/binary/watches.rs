@@ -335,7 +335,7 @@ impl Watch {
         if read.is_err() || (writer.events() == 0 && partial.is_some() == is_partial) {
             writer.abandon();
         } else {
-            add(&service.metrics.events_sent, writer.events().into());
+            add(&service.metrics.own().events_sent, writer.events().into());
             writer.set_revision(self.cursor.revision());
             self.credit -= writer.finish(is_partial) as i64;
             self.report.note_events();

@@ -109,7 +109,12 @@ impl Connection {
                 pending.end(result.as_ref().err().map(|error| error as &dyn Display));
             }
             if let Some(method) = method(request.opcode).filter(|method| !method.is_kv()) {
-                let times = service.metrics.calls.of(method).times_of(is_committed);
+                let times = service
+                    .metrics
+                    .own()
+                    .calls
+                    .of(method)
+                    .times_of(is_committed);
                 times.observe(took, 1);
             }
             let start = self.out.bytes.len();

@@ -180,7 +180,7 @@ async fn serve_site(site: &Site, stream: Stream, port: Port) {
         Site::Member(service, ..) => (Some(service), HTTP_REQUEST_TIMEOUT),
         Site::Standby(_) => (None, HTTP_REQUEST_TIMEOUT),
     };
-    let stream = Observed::new(stream, service.map(|it| Stall::new(&it.memory)));
+    let stream = Observed::new(stream, service.map(|it| Stall::new(&it.account())));
     let successor = Successor::default();
     let has_finite_request = AtomicBool::new(false);
     let answer = service_fn(|mut request: Request<hyper::body::Incoming>| {

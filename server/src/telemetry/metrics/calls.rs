@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use varve_protocol::opcode;
 use varve_types::{AuthChange, Reader};
 
-use super::{Histogram, Kind, Metrics, add};
+use super::{ClientCounters, Histogram, Kind, Metrics, add};
+use varve_engine::buckets::absorb;
 
 /// The names of the gRPC status codes, indexed by code.
 pub(crate) const CODES: [&str; 17] = [
@@ -192,6 +193,13 @@ pub struct MethodCounters {
 }
 
 impl MethodCounters {
+    fn counters(&self) -> impl Iterator<Item = &AtomicU64> {
+        [&self.started]
+            .into_iter()
+            .chain(&self.handled)
+            .chain(&self.messages)
+    }
+
     /// Returns the times of the successful or of the failed requests.
     pub(crate) fn times_of(&self, is_success: bool) -> &Histogram {
         if is_success {
@@ -213,6 +221,17 @@ impl Default for Calls {
 }
 
 impl Calls {
+    /// Adds the counts of `other`.
+    pub(super) fn absorb(&self, other: &Self) {
+        for (own, other) in self.0.iter().zip(&other.0) {
+            for (own, other) in own.counters().zip(other.counters()) {
+                absorb(own, other);
+            }
+            own.times.absorb(&other.times);
+            own.failed_times.absorb(&other.failed_times);
+        }
+    }
+
     /// Returns the counters of a method.
     pub fn of(&self, method: Method) -> &MethodCounters {
         &self.0[method as usize]
@@ -226,7 +245,7 @@ impl Calls {
     }
 }
 
-impl Metrics {
+impl ClientCounters {
     /// Counts a message from a client.
     pub fn count_received(&self, method: Option<Method>, bytes: usize) {
         add(&self.received_bytes, bytes as u64);
@@ -240,7 +259,8 @@ impl Metrics {
 /// before that, its client has disconnected.
 #[derive(Debug)]
 pub struct Call {
-    metrics: Arc<Metrics>,
+    /// The counters of the thread on which the call began.
+    metrics: Arc<ClientCounters>,
     method: Method,
     started: Instant,
     code: u8,
@@ -248,7 +268,8 @@ pub struct Call {
 
 impl Call {
     /// Counts the start of a request.
-    pub fn begin(metrics: &Arc<Metrics>, method: Method) -> Self {
+    pub fn begin(metrics: &Metrics, method: Method) -> Self {
+        let metrics = metrics.own();
         add(&metrics.calls.of(method).started, 1);
         Self {
             metrics: Arc::clone(metrics),
@@ -259,23 +280,23 @@ impl Call {
     }
 
     /// Counts the start of a stream. A stream counts as successful even if its client disconnects.
-    pub fn stream(metrics: &Arc<Metrics>, method: Method) -> Self {
+    pub fn stream(metrics: &Metrics, method: Method) -> Self {
         let mut call = Self::begin(metrics, method);
         call.code = OK;
         call
     }
 
     /// Counts the start of a request over HTTP.
-    pub(crate) fn over_http(metrics: &Arc<Metrics>, path: &str) -> Option<Self> {
+    pub(crate) fn over_http(metrics: &Metrics, path: &str) -> Option<Self> {
         let method = Method::of_path(path)?;
         if !method.is_unary() {
-            add(&metrics.calls.of(method).messages[0], 1);
+            add(&metrics.own().calls.of(method).messages[0], 1);
         }
         Some(Self::of_any_kind(metrics, method))
     }
 
     /// Counts the start of a request or a stream.
-    pub(crate) fn of_any_kind(metrics: &Arc<Metrics>, method: Method) -> Self {
+    pub(crate) fn of_any_kind(metrics: &Metrics, method: Method) -> Self {
         if method.is_unary() {
             return Self::begin(metrics, method);
         }
@@ -365,7 +386,7 @@ mod tests {
         drop(call);
         drop(Call::begin(&metrics, Method::Status));
         drop(Call::stream(&metrics, Method::Status));
-        let counters = metrics.calls.of(Method::Status);
+        let counters = metrics.own().calls.of(Method::Status);
         let handled = |code: usize| counters.handled[code].load(Ordering::Relaxed);
         assert_eq!(counters.started.load(Ordering::Relaxed), 3);
         assert_eq!([0, 1, 14].map(handled), [1, 1, 1]);
@@ -374,7 +395,7 @@ mod tests {
             [true, false].map(|it| timed(it).iter().sum::<u64>()),
             [1, 2]
         );
-        let all = metrics.handling_times(Method::Status);
+        let all = metrics.total().handling_times(Method::Status);
         assert_eq!(all.counts.iter().sum::<u64>(), 3);
     }
 }

@@ -81,6 +81,11 @@ impl Histogram {
         }
     }
 
+    /// Adds the counts of `other`.
+    pub(super) fn absorb(&self, other: &Self) {
+        self.buckets.absorb(&other.buckets);
+    }
+
     /// Returns a copy.
     pub fn snapshot(&self) -> HistogramSnapshot {
         HistogramSnapshot::sum([self])

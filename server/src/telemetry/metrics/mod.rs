@@ -2,6 +2,7 @@
 
 mod atomics;
 mod calls;
+mod clients;
 mod histogram;
 mod kind;
 mod nodes;
@@ -9,10 +10,11 @@ mod peers;
 pub mod text;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
+use thread_local::ThreadLocal;
 use varve_engine::wal;
 use varve_raft::LeaseTime;
 use varve_types::ApiError;
@@ -21,6 +23,7 @@ pub(crate) use atomics::subtract;
 pub use atomics::{add, get};
 pub(crate) use calls::CODES;
 pub use calls::{Call, Calls, Method, MethodCounters};
+pub use clients::ClientCounters;
 pub(crate) use histogram::BOUNDS_US;
 pub(crate) use histogram::EtcdSnapshot;
 pub use histogram::{Histogram, HistogramSnapshot};
@@ -33,25 +36,8 @@ pub use peers::{Peer, Peers, Transfers};
 #[derive(Debug, Default)]
 #[allow(missing_docs)] // `http::metrics_page` describes the other fields.
 pub struct Metrics {
-    requests: [AtomicU64; Kind::ALL.len()],
-    /// The durations of reads by kind, first the failed and then the successful ones.
-    read_times: [[Histogram; Kind::ALL.len()]; 2],
-    /// The durations of writes by kind, first the failed and then the successful ones.
-    write_times: [[Histogram; Kind::ALL.len()]; 2],
-    pub calls: Calls,
+    clients: ThreadLocal<Arc<ClientCounters>>,
     pub(crate) auto_compaction: varve_engine::job::JobStatus,
-    /// Requests answered with an error.
-    pub failed: AtomicU64,
-    /// Batches of writes proposed by connections.
-    pub proposals: AtomicU64,
-    /// Total number of client writes that this member has proposed to Raft. Each write in a batch counts.
-    pub proposed_commands: AtomicU64,
-    /// Total number of batches of linearizable client reads. Reads that arrive together form one batch.
-    pub read_batches: AtomicU64,
-    /// The total number of bytes received from clients.
-    pub received_bytes: AtomicU64,
-    /// The total number of bytes sent to clients.
-    pub sent_bytes: AtomicU64,
     /// Number of open client connections.
     pub connections: AtomicU64,
     /// Client connections closed because of --max-connections.
@@ -66,19 +52,13 @@ pub struct Metrics {
     /// Number of open watch streams.
     pub watch_streams: AtomicU64,
     pub slow_watchers: AtomicU64,
-    /// Total number of watch events that this member has sent to clients.
-    pub events_sent: AtomicU64,
     /// Number of store reads for watches whose events were not in memory.
     pub watch_store_reads: AtomicU64,
     /// Number of single-key reads whose value was not in memory, and was read from the disk on a blocking
     /// thread.
     pub cold_reads: AtomicU64,
-    /// Number of compares and reads in read-only transactions.
-    pub(crate) read_txn_ranges: AtomicU64,
     /// Number of connections that broke with a watch stream (index 0) or a lease keep-alive stream (index 1).
     pub broken_streams: [AtomicU64; 2],
-    /// Durations of range reads from the store. Each chunk of a large range counts separately.
-    pub range_times: Histogram,
     /// Durations of the snapshots that clients have read, in milliseconds.
     pub snapshot_ms: wal::Histogram,
     /// Durations of hashing the newest state, and of hashing the state at a revision.
@@ -114,29 +94,16 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Counts received requests.
-    pub(crate) fn count_requests(&self, kinds: &Kinds) {
-        for (counter, count) in self.requests.iter().zip(kinds) {
-            if *count > 0 {
-                counter.fetch_add(u64::from(*count), Ordering::Relaxed);
-            }
-        }
+    /// Returns the counters of client requests that this thread updates.
+    pub fn own(&self) -> &Arc<ClientCounters> {
+        self.clients.get_or_default()
     }
 
-    /// Counts requests that were answered after `elapsed`, as successful writes.
-    pub fn observe(&self, kinds: &Kinds, elapsed: Duration) {
-        self.observe_writes(kinds, elapsed, true);
-    }
-
-    /// Records the latency of writes that were answered after `elapsed`. `is_success` says whether
-    /// they were committed.
-    pub(crate) fn observe_writes(&self, kinds: &Kinds, elapsed: Duration, is_success: bool) {
-        observe_kinds(&self.write_times[usize::from(is_success)], kinds, elapsed);
-    }
-
-    /// Counts reads that were answered after `elapsed`.
-    pub(crate) fn observe_reads(&self, kinds: &Kinds, elapsed: Duration, is_success: bool) {
-        observe_kinds(&self.read_times[usize::from(is_success)], kinds, elapsed);
+    /// Returns the counters of client requests, added up over all threads.
+    pub fn total(&self) -> ClientCounters {
+        let total = ClientCounters::default();
+        self.clients.iter().for_each(|own| total.absorb(own));
+        total
     }
 
     /// Counts keep-alives that found their lease.
@@ -154,65 +121,6 @@ impl Metrics {
     /// Returns the number of failed promotions of learners, by reason.
     pub(crate) fn failed_promotions(&self) -> BTreeMap<String, u64> {
         self.failed_promotions.lock().clone()
-    }
-
-    /// Counts the reads of a transaction that only reads, as if its compares succeeded.
-    pub(crate) fn count_read_txn(&self, txn: &varve_types::TxnRequest<'_>) {
-        let ranges = txn.compare.len() + txn.success.len();
-        (self.read_txn_ranges).fetch_add(ranges as u64, Ordering::Relaxed);
-    }
-
-    /// Returns how many requests of a kind were received.
-    pub fn requests(&self, kind: Kind) -> u64 {
-        self.requests[kind as usize].load(Ordering::Relaxed)
-    }
-
-    /// Returns how long the requests of a method took.
-    pub(crate) fn handling_times(&self, method: Method) -> HistogramSnapshot {
-        if !method.is_kv() {
-            let counters = self.calls.of(method);
-            return HistogramSnapshot::sum([&counters.times, &counters.failed_times]);
-        }
-        HistogramSnapshot::sum(method.kinds().iter().flat_map(|kind| self.times_of(*kind)))
-    }
-
-    /// Returns how long the successful or the failed requests took, by etcd's name for their type.
-    /// Types without such requests are left out.
-    pub(crate) fn times_by_type(&self, is_success: bool) -> Vec<(&'static str, EtcdSnapshot)> {
-        let read = |kind: Kind| &self.read_times[usize::from(is_success)][kind as usize];
-        let write = |kind: Kind| &self.write_times[usize::from(is_success)][kind as usize];
-        let ranges = [Kind::Range, Kind::SerializableRange];
-        let of_keys = [
-            ("Range", EtcdSnapshot::sum(ranges.map(read))),
-            ("ReadonlyTxn", EtcdSnapshot::sum([read(Kind::Txn)])),
-            ("Put", EtcdSnapshot::sum([write(Kind::Put)])),
-            ("DeleteRange", EtcdSnapshot::sum([write(Kind::DeleteRange)])),
-            ("Txn", EtcdSnapshot::sum([write(Kind::Txn)])),
-            ("Compaction", EtcdSnapshot::sum([write(Kind::Compaction)])),
-        ];
-        let others = Method::ALL.iter().filter_map(|method| {
-            let times = self.calls.of(*method).times_of(is_success);
-            Some((method.request_type()?, EtcdSnapshot::sum([times])))
-        });
-        let all = of_keys.into_iter().chain(others);
-        all.filter_map(|(name, times)| Some((name, times?)))
-            .collect()
-    }
-
-    fn times_of(&self, kind: Kind) -> impl Iterator<Item = &Histogram> {
-        let all = self.read_times.iter().chain(&self.write_times);
-        all.map(move |times| &times[kind as usize])
-    }
-
-    /// Returns how long requests of a kind took.
-    pub(crate) fn latency(&self, kind: Kind) -> HistogramSnapshot {
-        HistogramSnapshot::sum(self.times_of(kind))
-    }
-}
-
-fn observe_kinds(times: &[Histogram], kinds: &Kinds, elapsed: Duration) {
-    for (histogram, count) in times.iter().zip(kinds) {
-        histogram.observe(elapsed, u64::from(*count));
     }
 }
 

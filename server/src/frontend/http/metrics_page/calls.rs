@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 use super::labels::each;
 use crate::service::Service;
 use crate::telemetry::metrics::text::Page;
-use crate::telemetry::metrics::{CODES, Method, MethodCounters, NodeRequest, get};
+use crate::telemetry::metrics::{CODES, ClientCounters, Method, MethodCounters, NodeRequest, get};
 
 /// The gRPC status code `UNAVAILABLE`, returned by a member that cannot serve.
 const UNAVAILABLE: usize = 14;
@@ -15,8 +15,7 @@ fn labels(method: Method) -> String {
     format!("grpc_method=\"{name}\",grpc_service=\"{service}\",grpc_type=\"{kind}\"")
 }
 
-pub(super) fn calls(page: &mut Page, service: &Service) {
-    let metrics = &service.metrics;
+pub(super) fn calls(page: &mut Page, service: &Service, metrics: &ClientCounters) {
     let all = || Method::ALL.iter().map(|it| (*it, metrics.calls.of(*it)));
     let count = |counter: fn(Method, &MethodCounters) -> &AtomicU64| {
         each(all(), |(it, counters)| (labels(it), counter(it, counters)))
@@ -43,7 +42,7 @@ pub(super) fn calls(page: &mut Page, service: &Service) {
         (labels, methods.map(|(_, it)| get(&it.started)).sum::<u64>())
     });
     let apis = ["watch", "lease-keepalive"].map(|api| format!("API=\"{api}\",Type=\"receive\""));
-    let broken = Vec::from_iter(apis.into_iter().zip(&metrics.broken_streams));
+    let broken = Vec::from_iter(apis.into_iter().zip(&service.metrics.broken_streams));
     metrics! { page:
         counter "grpc_server_started_total" = count(|_, counters| &counters.started),
             "Total number of RPCs started on the server.";

@@ -6,7 +6,7 @@ use super::labels::info;
 use crate::config::AutoCompaction;
 use crate::service::Service;
 use crate::telemetry::metrics::text::{Page, Powers, Samples};
-use crate::telemetry::metrics::{Kind, get};
+use crate::telemetry::metrics::{ClientCounters, Kind, get};
 
 pub(super) fn storage(page: &mut Page, service: &Service) {
     let backend = service.node.backend();
@@ -135,8 +135,7 @@ pub(super) fn store(page: &mut Page, service: &Service) {
 
 /// Adds the operation counters. Each member applies all writes, but serves only the reads of its
 /// own clients.
-pub(super) fn operations(page: &mut Page, service: &Service) {
-    let server = &service.metrics;
+pub(super) fn operations(page: &mut Page, service: &Service, server: &ClientCounters) {
     let replica = service.node.metrics();
     let ranges = server.requests(Kind::Range)
         + server.requests(Kind::SerializableRange)

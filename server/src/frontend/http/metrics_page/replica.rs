@@ -8,6 +8,7 @@ use varve_raft::OPERATIONS;
 use crate::VERSION;
 use crate::frontend::http::metrics_page::labels::{each, info};
 use crate::service::Service;
+use crate::telemetry::metrics::ClientCounters;
 use crate::telemetry::metrics::text::Page;
 
 /// Adds the metrics that identify this member and its version.
@@ -124,7 +125,7 @@ pub(super) fn raft(page: &mut Page, service: &Service) {
     }
 }
 
-pub(super) fn durations(page: &mut Page, service: &Service) {
+pub(super) fn durations(page: &mut Page, service: &Service, clients: &ClientCounters) {
     let metrics = service.node.metrics();
     let labels =
         |op: &str, success: bool| format!("version=\"v3\",op=\"{op}\",success=\"{success}\"");
@@ -132,7 +133,7 @@ pub(super) fn durations(page: &mut Page, service: &Service) {
     for (op, [succeeded, failed]) in OPERATIONS.iter().zip(&metrics.operations) {
         writes.extend([(labels(op, true), succeeded), (labels(op, false), failed)]);
     }
-    let ranges = vec![(labels("Range", true), &service.metrics.range_times)];
+    let ranges = vec![(labels("Range", true), &clients.range_times)];
     metrics! { page:
         histogram "varve_apply_duration_seconds" = metrics.apply_duration,
             "Time to apply one batch.";

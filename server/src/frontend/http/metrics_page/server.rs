@@ -1,21 +1,21 @@
 //! The counters of the frontends and of the peer port.
 
-use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::text::Page;
+use crate::telemetry::metrics::{ClientCounters, Metrics};
 
-pub(super) fn counters(page: &mut Page, metrics: &Metrics) {
+pub(super) fn counters(page: &mut Page, metrics: &Metrics, clients: &ClientCounters) {
     metrics! { page:
-        counter "varve_requests_failed_total" = metrics.failed,
+        counter "varve_requests_failed_total" = clients.failed,
             "Requests answered with an error.";
-        counter "varve_proposals_total" = metrics.proposals,
+        counter "varve_proposals_total" = clients.proposals,
             "Batches of writes proposed by connections.";
-        counter "varve_proposed_commands_total" = metrics.proposed_commands,
+        counter "varve_proposed_commands_total" = clients.proposed_commands,
             "Writes in proposed batches.";
-        counter "varve_read_batches_total" = metrics.read_batches,
+        counter "varve_read_batches_total" = clients.read_batches,
             "Batches of linearizable reads from connections.";
-        counter "etcd_network_client_grpc_received_bytes_total" = metrics.received_bytes,
+        counter "etcd_network_client_grpc_received_bytes_total" = clients.received_bytes,
             "The total number of bytes received from clients.";
-        counter "etcd_network_client_grpc_sent_bytes_total" = metrics.sent_bytes,
+        counter "etcd_network_client_grpc_sent_bytes_total" = clients.sent_bytes,
             "The total number of bytes sent to clients.";
         gauge "varve_connections" = metrics.connections,
             "Client connections.";
@@ -28,7 +28,7 @@ pub(super) fn counters(page: &mut Page, metrics: &Metrics) {
             "Malformed frames and requests.";
         gauge "etcd_debugging_mvcc_watch_stream_total" = metrics.watch_streams,
             "Total number of watch streams.";
-        counter "etcd_debugging_mvcc_events_total" = metrics.events_sent,
+        counter "etcd_debugging_mvcc_events_total" = clients.events_sent,
             "Total number of events sent by this member.";
         counter "varve_watch_store_reads_total" = metrics.watch_store_reads,
             "Store reads for lagging watches.";

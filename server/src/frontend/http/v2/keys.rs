@@ -114,7 +114,7 @@ async fn carry_out(service: &Guarded, ask: Ask, access: NodeAccess<'_>) -> Resul
         Ask::Write { write, hides_value } => {
             let done = write::write(service, &write, access).await;
             counters.count(counted(write.kind), done.is_ok());
-            add(&service.metrics.failed, u64::from(done.is_err()));
+            add(&service.metrics.own().failed, u64::from(done.is_err()));
             let done = done?;
             let status = if done.is_created() {
                 StatusCode::CREATED

@@ -364,7 +364,10 @@ impl Caller<'_> {
             call.set_code(answered.as_ref().map_or_else(|failure| failure.code, |_| 0));
         }
         let mut body = answered?;
-        add(&metrics.sent_bytes, body.size_hint().exact().unwrap_or(0));
+        add(
+            &metrics.own().sent_bytes,
+            body.size_hint().exact().unwrap_or(0),
+        );
         if let Either::Right(pieces) = &mut body {
             pieces.call = call;
         }
@@ -412,7 +415,7 @@ async fn read(
     share: &mut Share,
 ) -> Result<Input, Failure> {
     let body = request::read(service, request, request_limit(service), COPIES, share).await;
-    let body = body.inspect(|body| add(&service.metrics.received_bytes, body.len() as u64));
+    let body = body.inspect(|body| add(&service.metrics.own().received_bytes, body.len() as u64));
     body.map(Input::whole).map_err(|error| match error {
         ReadError::TooLong { .. } => ApiError::RequestTooLarge.into(),
         ReadError::NoMemory => ApiError::TooManyRequests.into(),

@@ -70,7 +70,7 @@ impl PartialReply {
         let mut is_last = false;
         while pieces.send(piece).await.is_ok() && !is_last {
             piece = self.next(&mut is_last).await.inspect_err(|failure| {
-                add(&self.reply.service.metrics.failed, 1);
+                add(&self.reply.service.metrics.own().failed, 1);
                 tracing::debug!("broke off the reply to a range: {}", failure.message);
                 is_last = true;
             });

@@ -174,7 +174,10 @@ async fn receive(
             }
             Err(error) => return Interruption::Failed(error.into(), CloseCode::SERVICE_OVERLOAD),
         };
-        service.metrics.count_received(method, message.bytes.len());
+        service
+            .metrics
+            .own()
+            .count_received(method, message.bytes.len());
         if message.bytes.len() > SHORT_BYTES {
             drop(messages.reserve_many(WAITING_MESSAGES).await);
         }

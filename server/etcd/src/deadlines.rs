@@ -1,0 +1,67 @@
+//! Waits for the deadlines of a connection's calls.
+//!
+//! All threads share the runtime's timers, which have one lock. Most calls finish long before their
+//! deadline, so they share one timer of their connection. Only a call that outlasts it sets its own.
+
+use std::future::pending;
+
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::tuning::SHARED_TIMER_PERIOD;
+
+/// The timer that the calls of one connection share.
+#[derive(Default)]
+pub(crate) struct Deadlines {
+    is_wanted: Notify,
+    has_passed: Notify,
+}
+
+impl Deadlines {
+    /// Waits until a deadline, if there is one.
+    pub(crate) async fn reached(&self, deadline: Option<Instant>) {
+        let Some(deadline) = deadline else {
+            return pending().await;
+        };
+        if deadline > Instant::now() + 2 * SHARED_TIMER_PERIOD {
+            let has_passed = self.has_passed.notified();
+            self.is_wanted.notify_one();
+            has_passed.await;
+        }
+        Box::pin(sleep_until(deadline)).await;
+    }
+
+    /// Runs the shared timer whenever a call waits for it. Never returns.
+    pub(crate) async fn run(&self) {
+        loop {
+            self.is_wanted.notified().await;
+            sleep(SHARED_TIMER_PERIOD).await;
+            self.has_passed.notify_waiters();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_deadline_is_met_exactly_whenever_its_call_began() {
+        let deadlines = &Deadlines::default();
+        let call = |(begin, time)| async move {
+            sleep(SHARED_TIMER_PERIOD / 4 * begin).await;
+            let deadline = Instant::now() + SHARED_TIMER_PERIOD / 4 * time;
+            deadlines.reached(Some(deadline)).await;
+            assert_eq!(Instant::now(), deadline);
+        };
+        let cases = (0..12)
+            .chain([100])
+            .flat_map(|begin| (0..20).map(move |time| (begin, time)));
+        tokio::select! {
+            _ = join_all(cases.map(call)) => {}
+            () = deadlines.run() => unreachable!(),
+        }
+    }
+}
