@@ -12,7 +12,7 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, timeout};
-use varve::api::{self, Credentials, Failure, code};
+use varve::api::{self, Credentials, Failure, Gate, code};
 use varve::service::GivesUp;
 use varve::telemetry::metrics::{Call, Method};
 use varve_etcd_api::RangeRequest;
@@ -20,6 +20,7 @@ use varve_types::ApiError;
 
 use crate::context::CallContext;
 use crate::finish::FiniteCall;
+use crate::get_table::{Get, GetTable};
 use crate::methods::{self, EncodedReply, Route, UnreadCall};
 use crate::replies::{GRPC, Replies};
 use crate::requests::{CALL_BYTES, CallReceiver};
@@ -61,6 +62,17 @@ impl<'l> CallMetadata<'l> {
             needs_leader: needs_leader(headers),
             is_go_client: headers.contains_key(API_VERSION),
         }
+    }
+
+    /// Returns the gate for a call that is to wait in a table. Returns `None` if it must run as an
+    /// ordinary call.
+    pub(crate) fn gate_at_once(&self, link: &CallContext) -> Option<Gate> {
+        let lacks_leader = self.needs_leader && api::require_leader(&link.service).is_err();
+        // Under memory pressure, a canceled call must release its memory at once.
+        if lacks_leader || link.service.memory.is_scarce() {
+            return None;
+        }
+        link.session.gate_at_once(&self.credentials, self.user)
     }
 }
 
@@ -125,13 +137,44 @@ pub(crate) struct OpenCall {
     _finite: Option<FiniteCall>,
 }
 
+/// A call whose request is unread.
+pub(crate) struct FreshCall<'l> {
+    pub(crate) call: OpenCall,
+    pub(crate) metadata: CallMetadata<'l>,
+    pub(crate) incoming: CallReceiver,
+}
+
+impl<'l> FreshCall<'l> {
+    /// Runs it as an ordinary call.
+    pub(crate) fn run(self, link: &'l CallContext) -> impl Future<Output = ()> + use<'l> {
+        self.call.run(link, self.metadata, self.incoming)
+    }
+}
+
+/// The calls that a connection has accepted in one turn, and that need no future of their own.
+#[derive(Default)]
+pub(crate) struct Tables<'l> {
+    writes: WriteTable,
+    gets: GetTable<'l>,
+}
+
+impl<'l> Tables<'l> {
+    /// Returns the futures that finish these calls.
+    pub(crate) fn take_futures(
+        &mut self,
+        link: &'l CallContext,
+    ) -> impl Iterator<Item = BoxFuture<'l, ()>> {
+        (self.writes.take_batches(link)).chain(self.gets.take_futures(link))
+    }
+}
+
 /// Starts a call. Returns a future that completes it, or `None` if the call has already finished or
-/// is a write that waits in `table` for its batch.
+/// waits in `tables`.
 pub(crate) fn answer<'l>(
     link: &'l CallContext,
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
-    table: &mut WriteTable,
+    tables: &mut Tables<'l>,
 ) -> Option<impl Future<Output = ()> + use<'l>> {
     let id = respond.stream_id().as_u32();
     let replies = Replies::new(link, respond);
@@ -180,10 +223,21 @@ pub(crate) fn answer<'l>(
     if !call.may_leave
         && let Some(begun) = BegunWrite::of(link, route, &metadata, &mut incoming)
     {
-        table.add(link, call, incoming, begun);
+        tables.writes.add(link, call, incoming, begun);
         return None;
     }
-    Some(call.run(link, metadata, incoming))
+    let mut fresh = FreshCall {
+        call,
+        metadata,
+        incoming,
+    };
+    if !fresh.call.may_leave
+        && let Some(get) = Get::of(link, route, &mut fresh)
+    {
+        tables.gets.add(link, fresh, get);
+        return None;
+    }
+    Some(fresh.run(link))
 }
 
 impl OpenCall {
@@ -271,19 +325,40 @@ impl OpenCall {
     }
 
     /// Sends the only message of the reply, if it [needs no credit](Replies::may_send_at_once).
-    pub(crate) fn send_at_once(&mut self, message: Bytes) -> Result<(), Failure> {
+    fn send_at_once(&mut self, message: Bytes) -> Result<(), Failure> {
         self.counted
             .as_ref()
             .inspect(|call| call.sent(message.len()));
         self.replies.send_at_once(message)
     }
 
-    /// Sends the reply as fast as the client takes it.
-    pub(crate) async fn deliver(
-        &mut self,
+    /// Finishes the call with its only message. Returns a future if that must wait for flow-control
+    /// credit from the client.
+    pub(crate) fn reply(
+        mut self,
         link: &CallContext,
-        reply: EncodedReply,
-    ) -> Result<(), Failure> {
+        reply: Result<Bytes, Failure>,
+    ) -> Option<impl Future<Output = ()>> {
+        match reply {
+            Ok(reply) if !self.replies.may_send_at_once(&reply) => Some(async move {
+                let deadline = self.deadline;
+                let outcome = tokio::select! {
+                    biased;
+                    outcome = self.deliver(link, EncodedReply::One(reply, Vec::new())) => outcome,
+                    () = link.deadlines.reached(deadline) => Err(api::deadline_exceeded()),
+                };
+                self.end(link, outcome);
+            }),
+            reply => {
+                let outcome = reply.and_then(|reply| self.send_at_once(reply));
+                self.end(link, outcome);
+                None
+            }
+        }
+    }
+
+    /// Sends the reply as fast as the client takes it.
+    async fn deliver(&mut self, link: &CallContext, reply: EncodedReply) -> Result<(), Failure> {
         let call = self.counted.as_ref();
         let replies = &mut self.replies;
         match reply {

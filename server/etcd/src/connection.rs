@@ -30,7 +30,6 @@ use crate::flow::{CALL_WINDOW_BYTES, CONNECTION_WINDOW_BYTES};
 use crate::output::SocketWriter;
 use crate::requests::CALL_BYTES;
 use crate::tuning::{CONNECTION_LINGER_TIMEOUT, SETTINGS_HOLD_PERIOD};
-use crate::write_table::WriteTable;
 use crate::{call, pages};
 
 /// Maximum number of streams per connection that were reset before the node accepted them.
@@ -65,7 +64,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
     let mut dismissals = pin!(repeat(()).then(|()| service.next_dismissal()));
     let mut timer = pin!(link.deadlines.run());
     let mut calls = FuturesUnordered::new();
-    let mut table = WriteTable::default();
+    let mut tables = call::Tables::default();
     let mut is_open = false;
     let mut delay = StopDelay::default();
     let turns = poll_fn(|context| {
@@ -117,13 +116,13 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
                     respond.send_reset(Reason::REFUSED_STREAM);
                 } else if call::is_grpc(&request) {
                     client.slot.identified();
-                    let call = call::answer(&link, request, respond, &mut table);
+                    let call = call::answer(&link, request, respond, &mut tables);
                     calls.extend(call.map(Either::Left));
                 } else {
                     calls.push(Either::Right(begin_page(&link, request, respond)));
                 }
             }
-            calls.extend(table.take_batches(&link).map(Either::Right));
+            calls.extend(tables.take_futures(&link).map(Either::Right));
             if calls.len() == running {
                 ready!(send(context, is_open))?;
                 return Poll::Pending;
@@ -131,7 +130,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
         }
     });
     turns.await?;
-    drop((calls, table, connection));
+    drop((calls, tables, connection));
     if is_open {
         linger(service, &delay, input).await;
     }

@@ -17,18 +17,28 @@ pub(crate) struct Deadlines {
     has_passed: Notify,
 }
 
+/// Returns whether a call has time to wait for the shared timer.
+pub(crate) fn is_distant(deadline: Instant) -> bool {
+    deadline > Instant::now() + 2 * SHARED_TIMER_PERIOD
+}
+
 impl Deadlines {
     /// Waits until a deadline, if there is one.
     pub(crate) async fn reached(&self, deadline: Option<Instant>) {
         let Some(deadline) = deadline else {
             return pending().await;
         };
-        if deadline > Instant::now() + 2 * SHARED_TIMER_PERIOD {
-            let has_passed = self.has_passed.notified();
-            self.is_wanted.notify_one();
-            has_passed.await;
+        if is_distant(deadline) {
+            self.shared_timer().await;
         }
         Box::pin(sleep_until(deadline)).await;
+    }
+
+    /// Waits until the shared timer fires next, which takes at most [`SHARED_TIMER_PERIOD`].
+    pub(crate) async fn shared_timer(&self) {
+        let has_passed = self.has_passed.notified();
+        self.is_wanted.notify_one();
+        has_passed.await;
     }
 
     /// Runs the shared timer whenever a call waits for it. Never returns.

@@ -13,6 +13,7 @@ mod context;
 mod deadlines;
 mod finish;
 mod flow;
+mod get_table;
 mod methods;
 mod moving;
 mod output;

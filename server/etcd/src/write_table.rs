@@ -24,7 +24,7 @@ use varve_etcd_api::{PutRequest, TxnRequest};
 
 use crate::call::{CallMetadata, OpenCall};
 use crate::context::CallContext;
-use crate::methods::{self, EncodedReply, Route};
+use crate::methods::{self, Route};
 use crate::replies::gone;
 use crate::requests::CallReceiver;
 
@@ -74,16 +74,7 @@ impl BegunWrite {
             Route::Etcd(Method::Txn) => Self::begin::<TxnRequest>,
             _ => return None,
         };
-        let lacks_leader = metadata.needs_leader && api::require_leader(&link.service).is_err();
-        // Under memory pressure the write runs as an ordinary call, because a canceled call must
-        // then release its memory at once.
-        if lacks_leader || link.service.memory.is_scarce() {
-            return None;
-        }
-        let gate = link
-            .session
-            .gate_at_once(&metadata.credentials, metadata.user)?;
-        begin(gate, incoming)
+        begin(metadata.gate_at_once(link)?, incoming)
     }
 
     fn begin<W: TwoStepWrite<Response: Message>>(
@@ -173,20 +164,13 @@ async fn answer_batch(link: &CallContext, mut rows: Vec<Row>) {
     }
     let mut long_replies = Vec::new();
     for Row {
-        mut call,
+        call,
         admitted,
         encode,
     } in rows
     {
-        match encode(admitted, call.counted.as_ref()) {
-            Ok(reply) if !call.replies.may_send_at_once(&reply) => {
-                long_replies.push(deliver(link, call, reply));
-            }
-            reply => {
-                let outcome = reply.and_then(|reply| call.send_at_once(reply));
-                call.end(link, outcome);
-            }
-        }
+        let reply = encode(admitted, call.counted.as_ref());
+        long_replies.extend(call.reply(link, reply));
     }
     if !long_replies.is_empty() {
         join_all(long_replies).await;
@@ -202,15 +186,4 @@ fn end_canceled(link: &CallContext, rows: &mut Vec<Row>, context: &mut Context<'
         ended = Poll::Ready(());
     }
     ended
-}
-
-/// Sends a reply that needs flow-control credit from the client, and finishes its call.
-async fn deliver(link: &CallContext, mut call: OpenCall, reply: Bytes) {
-    let deadline = call.deadline;
-    let outcome = tokio::select! {
-        biased;
-        outcome = call.deliver(link, EncodedReply::One(reply, Vec::new())) => outcome,
-        () = link.deadlines.reached(deadline) => Err(api::deadline_exceeded()),
-    };
-    call.end(link, outcome);
 }

@@ -17,11 +17,10 @@ use crate::telemetry::metrics::{Kind, Kinds, Metrics};
 
 /// Starts counting a read in the metrics. Call the returned function when the reply begins, and
 /// pass whether the read succeeded.
-pub(super) fn counted(metrics: &Metrics, kind: Kind) -> impl FnOnce(bool) {
+pub(super) fn counted(metrics: &Metrics, kind: Kind, started: Instant) -> impl FnOnce(bool) {
     let mut kinds = Kinds::default();
     kinds[kind as usize] = 1;
     metrics.own().count_requests(&kinds);
-    let started = Instant::now();
     move |is_success| {
         metrics
             .own()
@@ -68,7 +67,7 @@ pub async fn txn(gate: &Gate, message: TxnRequest) -> Answer<TxnResponse> {
         let txn = message.request()?;
         if txn.is_read_only() {
             gate.node().metrics.own().count_read_txn(&txn);
-            let answered = counted(&gate.node().metrics, Kind::Txn);
+            let answered = counted(&gate.node().metrics, Kind::Txn, Instant::now());
             let read = Box::pin(read_txn(gate, &txn)).await;
             answered(read.is_ok());
             return command_reply(read?, false, txn_message);

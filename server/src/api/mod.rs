@@ -41,7 +41,7 @@ pub(crate) use self::load::{load, own_load};
 pub use self::maintenance::*;
 pub use self::method::{StreamCall, StreamMethod, UnaryCall, UnaryMethod};
 pub use self::out::{Framing, Out, Requests};
-pub use self::range::RangeReply;
+pub use self::range::{RangeReply, get_at_once, is_get};
 pub use self::snapshot::*;
 pub(crate) use self::space::*;
 pub use self::watch::watch;

@@ -2,8 +2,9 @@
 //! chunk at a time. No read view is held between two chunks.
 
 use std::sync::Arc;
+use std::time::Instant;
 
-use varve_engine::mvcc::{BorrowedView, validate_range};
+use varve_engine::mvcc::{BorrowedView, RangeEnd, validate_range};
 use varve_etcd_api::{RangeRequest, RangeResponse, ResponseHeader};
 use varve_protocol::Request;
 use varve_types::{ApiError, KeyValueRef};
@@ -12,7 +13,7 @@ use super::Failure;
 use super::keys::counted;
 use crate::history::paging::ReplyProgress;
 use crate::memory::Share;
-use crate::service::{Gate, Guarded, PIECE_BYTES, cold};
+use crate::service::{Gate, Guarded, PIECE_BYTES, cold, is_plain_get};
 use crate::telemetry::metrics::{Kind, add};
 
 /// Room for the fields that follow the last key of a reply.
@@ -25,6 +26,57 @@ fn make_room(out: &mut Vec<u8>, bytes: usize) {
         out.reserve_exact(RangeReply::PIECE_CAPACITY.saturating_sub(out.len()));
     }
     out.reserve(bytes + CLOSING_BYTES);
+}
+
+fn kind_of(range: &RangeRequest) -> Kind {
+    if range.serializable {
+        Kind::SerializableRange
+    } else {
+        Kind::Range
+    }
+}
+
+/// Returns the fields of a reply other than its keys.
+fn closing(header: ResponseHeader, end: RangeEnd) -> RangeResponse {
+    RangeResponse {
+        header: Some(header),
+        kvs: Vec::new(),
+        more: end.more,
+        count: end.count,
+    }
+}
+
+/// Returns whether `range` is a valid request for the newest version of one key.
+pub fn is_get(range: &RangeRequest) -> bool {
+    (range.request())
+        .is_ok_and(|request| is_plain_get(&request) && validate_range(&request).is_ok())
+}
+
+/// Answers a [get](is_get) as [`RangeReply::piece`] does. Unless the get is serializable, the caller
+/// must know that this member has applied each write that was acknowledged before it `started`.
+///
+/// Returns `None` if the get fails or needs waiting. The caller then uses a [`RangeReply`] with a new gate.
+pub fn get_at_once(
+    gate: &Gate,
+    range: &RangeRequest,
+    started: Instant,
+    out: &mut Vec<u8>,
+    write: impl Fn(KeyValueRef<'_>, &mut Vec<u8>),
+) -> Option<RangeResponse> {
+    let request = range.request().ok()?;
+    let (service, view) = gate.read_at_once(&Request::Range(request), range.serializable)?;
+    if cold::is_cold_get(&view, &request) {
+        return None;
+    }
+    let end = service.range_piece(Some(&view), &request, &mut ReplyProgress::default(), |kv| {
+        make_room(out, kv.encoded_len());
+        write(kv, out);
+        out.len()
+    });
+    let end = end.ok()??;
+    counted(&service.metrics, kind_of(range), started)(true);
+    let header = service.header(view.revision(), service.term());
+    Some(closing((&header).into(), end))
 }
 
 /// The reply to a range request.
@@ -51,12 +103,7 @@ impl RangeReply {
         range: RangeRequest,
         begin: impl FnOnce(Self) -> F,
     ) -> Result<T, Failure> {
-        let kind = if range.serializable {
-            Kind::SerializableRange
-        } else {
-            Kind::Range
-        };
-        let answered = counted(&gate.node().metrics, kind);
+        let answered = counted(&gate.node().metrics, kind_of(&range), Instant::now());
         let answer = async { begin(Self::new(gate, range).await?).await }.await;
         answered(answer.is_ok());
         answer
@@ -117,12 +164,7 @@ impl RangeReply {
                 if out.capacity() >= Self::PIECE_CAPACITY && out.len() < PIECE_BYTES / 4 {
                     out.shrink_to(out.len() + CLOSING_BYTES);
                 }
-                return Ok(Some(RangeResponse {
-                    header: Some(self.header.clone()),
-                    kvs: Vec::new(),
-                    more: end.more,
-                    count: end.count,
-                }));
+                return Ok(Some(closing(self.header.clone(), end)));
             }
         }
         Ok(None)

@@ -262,9 +262,7 @@ impl Gate {
         serializable: bool,
     ) -> Result<(&Guarded, BorrowedView), WireError> {
         let service = self.admit(request).await?;
-        if serializable {
-            service.node.catch_up();
-        } else if !service.node.decides_alone() {
+        if !serializable && !service.node.decides_alone() {
             let confirmed = match &self.session {
                 Some(session) => Some(session.confirm().await),
                 None => None,
@@ -276,10 +274,22 @@ impl Gate {
                 Some(confirmed) => confirmed?,
             }
         }
-        let view = service.node.borrow_view();
-        let auth = service.auth();
-        service.check(auth.as_deref(), &view, &|check| request.needs(check))?;
-        Ok((service, view))
+        Ok((service, service.view_for(request, serializable)?))
+    }
+
+    /// Admits a read that needs no further confirmation, and returns a view for it. Returns `None` if
+    /// that fails or needs waiting. The caller can then retry the request with a new `Gate`.
+    pub(crate) fn read_at_once(
+        &self,
+        request: &Request<'_>,
+        serializable: bool,
+    ) -> Option<(&Guarded, BorrowedView)> {
+        // A second attempt would record an audited request twice.
+        if self.service.audit.is_some() {
+            return None;
+        }
+        let service = self.admit(request).now_or_never()?.ok()?;
+        Some((service, service.view_for(request, serializable).ok()?))
     }
 
     /// Admits a login. Returns the service handle for the user that it names, and a token for that

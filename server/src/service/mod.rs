@@ -46,7 +46,7 @@ pub use maintenance::space;
 pub use parts::{ClusterLinks, HttpSettings, Identity, Lifecycle};
 pub use peer::Peer;
 pub(crate) use readiness::get_ready;
-pub(crate) use reads::PIECE_BYTES;
+pub(crate) use reads::{PIECE_BYTES, is_plain_get};
 pub use session::{BatchedWrite, RunningBatch, Session};
 pub(crate) use snapshots::SnapshotPart;
 pub use state::{RequestLimits, Service};

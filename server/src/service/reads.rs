@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tokio::task::block_in_place;
-use varve_engine::mvcc::{CommandResponse, RangeEnd, RangeLimits, View};
+use varve_engine::mvcc::{BorrowedView, CommandResponse, RangeEnd, RangeLimits, View};
 use varve_protocol::{Request, WireError, opcode};
 use varve_raft::{ReadView, Responder};
 use varve_types::{Command, KeyValueRef, RangeRequest, TxnRequest, TxnResponse};
@@ -53,6 +53,21 @@ impl Guarded {
         let read = self.newest_view(serializable).await?;
         self.check(self.auth().as_deref(), &read.view, needs)?;
         Ok(read)
+    }
+
+    /// Returns the newest view for a read that is `serializable` or confirmed. Fails if the client
+    /// may not read it.
+    pub(super) fn view_for(
+        &self,
+        request: &Request<'_>,
+        serializable: bool,
+    ) -> Result<BorrowedView, WireError> {
+        if serializable {
+            self.node.catch_up();
+        }
+        let view = self.node.borrow_view();
+        self.check(self.auth().as_deref(), &view, &|check| request.needs(check))?;
+        Ok(view)
     }
 
     /// Returns the newest view of this member. Fails if the client may not read it.
@@ -188,7 +203,7 @@ impl Guarded {
 
 /// Returns whether the request reads a single key with its value, at the newest revision and
 /// without filters.
-fn is_plain_get(request: &RangeRequest<'_>) -> bool {
+pub(crate) fn is_plain_get(request: &RangeRequest<'_>) -> bool {
     request.range_end.is_empty()
         && request.revision <= 0
         && !request.keys_only

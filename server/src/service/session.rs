@@ -173,7 +173,7 @@ impl Session {
     }
 
     /// Waits until this member has applied every write that any member acknowledged before this call.
-    pub(super) async fn confirm(&self) -> Result<(), ApiError> {
+    pub async fn confirm(&self) -> Result<(), ApiError> {
         let reads = Arc::clone(self.open.lock().reads.get_or_insert_default());
         *reads.wait().await
     }

@@ -312,7 +312,7 @@ impl Call {
     }
 
     /// Returns when the call began.
-    pub(crate) fn started(&self) -> Instant {
+    pub fn started(&self) -> Instant {
         self.started
     }
 
