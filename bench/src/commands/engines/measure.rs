@@ -94,7 +94,7 @@ impl<'a> TrialPlan<'a> {
         self.outcome.size_updated = self.size()?;
         if is_full {
             self.read(&*store, has_revisions)?;
-            self.compact(&mut *store)?;
+            store = self.compact(store)?;
         }
         self.write("delete", &mut *store, [None], args.step_time)?;
         self.outcome.durability = store.durability().into();
@@ -345,15 +345,18 @@ impl<'a> TrialPlan<'a> {
         }
     }
 
-    fn compact(&mut self, store: &mut dyn BenchStore) -> Result<()> {
+    /// Compacts the store, and opens it again, because an engine may delete obsolete files only then.
+    fn compact(&mut self, mut store: Box<dyn BenchStore>) -> Result<Box<dyn BenchStore>> {
         let start = Instant::now();
         if let Some(method) = store.compact()? {
             self.outcome.compaction_seconds = start.elapsed().as_secs_f64();
             self.outcome.compaction = Some(method.into());
+            store.close()?;
+            (store, _) = open_store(self.args, self.case, self.folder)?;
             self.outcome.size_compacted = self.size()?;
-            self.verify("compaction", store)?;
+            self.verify("compaction", &*store)?;
         }
-        store.check()
+        store.check().map(|()| store)
     }
 
     /// Fails unless a full scan returns exactly the expected keys and values, in order.

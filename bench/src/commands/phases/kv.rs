@@ -91,6 +91,10 @@ impl Contender for Kv {
         Ok(change(self, pop)?.commit()?)
     }
 
+    fn close(self) -> AnyResult {
+        Ok(Self::close(self)?)
+    }
+
     fn compact(self) -> AnyResult<Self> {
         self.vacuum()?;
         Ok(self)

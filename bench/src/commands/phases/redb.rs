@@ -1,5 +1,6 @@
 //! redb.
 
+use std::ops::Bound;
 use std::path::Path;
 
 use ::redb::{
@@ -56,7 +57,13 @@ impl Contender for Redb {
     }
 
     fn append(&self, entries: impl Iterator<Item = (Key, Value)>) -> AnyResult {
-        self.insert(entries)
+        self.commit(Durability::Immediate, |table| {
+            let mut cursor = table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
+            for (key, value) in entries {
+                cursor.insert_before(&key[..], &value[..])?;
+            }
+            Ok(cursor.close()?)
+        })
     }
 
     fn len(&self) -> AnyResult<u64> {
@@ -108,7 +115,7 @@ impl Contender for Redb {
     }
 
     fn compact(mut self) -> AnyResult<Self> {
-        self.0.compact(CompactionMode::Balanced)?;
+        self.0.compact(CompactionMode::Maximum)?;
         Ok(self)
     }
 }

@@ -48,6 +48,10 @@ pub(super) trait Contender: Sized + Sync {
     fn pop(&self, count: u64) -> AnyResult;
     /// Returns free space to the file system.
     fn compact(self) -> AnyResult<Self>;
+    /// Closes the store cleanly.
+    fn close(self) -> AnyResult {
+        Ok(())
+    }
     /// Runs after each phase that writes, and is not timed. redb's benchmark does nothing here.
     fn settle(&self) -> AnyResult {
         Ok(())
@@ -105,9 +109,12 @@ impl Outcome {
         Ok(())
     }
 
-    fn add_size(&mut self, phase: &str, folder: &Path) -> AnyResult {
+    /// Opens the store again before it measures, because an engine may delete obsolete files only then.
+    fn add_size<C: Contender>(&mut self, phase: &str, store: C, folder: &Path) -> AnyResult<C> {
+        store.close()?;
+        let store = C::open(folder)?;
         self.add(phase, "MB", Size::of(folder)?.allocated as f64 / 1e6);
-        Ok(())
+        Ok(store)
     }
 }
 
@@ -206,9 +213,8 @@ pub(super) fn run<C: Contender>(folder: &Path, count: u64) -> AnyResult<Outcome>
     store.insert(new(count / 20))?;
     store.settle()?;
 
-    outcome.add_size("size", folder)?;
-    let store = store.compact()?;
-    outcome.add_size("compacted size", folder)?;
+    let store = outcome.add_size("size", store, folder)?;
+    let store = outcome.add_size("compacted size", store.compact()?, folder)?;
     outcome.time_write("sorted load", &store, || {
         store.append(sorted_entries(0..count / 5))
     })?;

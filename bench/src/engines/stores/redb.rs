@@ -66,10 +66,10 @@ impl Store for Redb {
     fn compact(&mut self) -> Result<Option<&'static str>> {
         while self
             .database
-            .compact(CompactionMode::Balanced)
+            .compact(CompactionMode::Maximum)
             .map_err(failed("redb"))?
         {}
-        Ok(Some("compact(), offline"))
+        Ok(Some("compact(Maximum), offline"))
     }
 }
 
