@@ -241,6 +241,10 @@ impl SnapshotSource {
                     last = Some((tree.0, key.to_vec()));
                     return Ok(ControlFlow::Break(()));
                 }
+                // A long chunk gets its room at once, because doubling would copy each value twice more.
+                if chunk.len() >= max_bytes / 16 {
+                    chunk.reserve_exact(max_bytes + max_bytes / 4 - chunk.len());
+                }
                 Ok(ControlFlow::Continue(()))
             };
             let bounds = (start, Bound::Unbounded);
