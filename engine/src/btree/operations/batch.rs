@@ -486,7 +486,8 @@ impl BatchUpkeep for WriteBatch<'_> {
 
     fn vacuum_step(&mut self) -> Result<bool> {
         self.check_broken()?;
-        if self.state.has_leaks {
+        let is_damaged = || !self.store.page_file().damage_log().is_empty();
+        if self.state.has_leaks || self.state.has_outdated_leaves && is_damaged() {
             self.store.space().note_unerased(Unerased::Damage);
         }
         if self.deferred.is_some() {

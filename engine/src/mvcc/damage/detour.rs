@@ -183,6 +183,7 @@ impl Way<'_, '_> {
         if let KeyRange::One(key) = range {
             return self.delete_key(key, action);
         }
+        self.writer.mark_lost_leaves(self.backend, range)?;
         let keys = self.writer.readable_keys(self.backend, range)?;
         keys.iter().try_for_each(|key| self.delete_key(key, action))
     }
@@ -250,18 +251,16 @@ impl Way<'_, '_> {
     fn mark(&mut self, key: &[u8]) -> Result<()> {
         // A damaged value does not suffice: lists of keys and compares still read the fields before it.
         let found = unless_damaged(self.writer.batch.peek(LATEST, key))?;
-        let is_reachable = match found.map(|found| found.map(|it| it.length)) {
-            None if long_keys::is_long(key) => false,
-            None => return Ok(()),
-            Some(Some(length)) if length == LOST.len() => return Ok(()),
-            Some(_) => true,
-        };
+        let length = found.map(|found| found.map(|it| it.length));
+        if length == Some(Some(LOST.len())) {
+            return Ok(());
+        }
         tracing::error!(
             "key \"{}\" is lost: its last write needs damaged data",
             key.escape_ascii()
         );
-        if !is_reachable {
-            // No damaged page may name a new long key, so lists and a rescue need the note.
+        if length.is_none() {
+            // Its page is damaged, and a count or a list of long keys may not read that page.
             return self.writer.note_mark(key);
         }
         self.writer.survey = Default::default();

@@ -12,6 +12,7 @@ use varve_types::{Action, KeyRange, KeyValue, PutRequest};
 
 use super::{LOST, check_not_lost};
 use crate::backend::{DamageLog, Direction, Read, break_if, first_key};
+use crate::layered::{LayeredStore, lost_spans};
 use crate::mvcc::entries::{decode, has_metadata, peek, put_meta, scan};
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::events::event_of;
@@ -99,6 +100,24 @@ impl BatchWriter<'_> {
     pub(super) fn note_mark(&mut self, key: &[u8]) -> Result<()> {
         self.state.has_marks = true;
         put_meta(self.batch.stored_mut(), &name_of(key), key)
+    }
+
+    /// Marks the first possible key of each damaged leaf that has keys of `range`, whose deletion it
+    /// misses. A count would otherwise take the leaf's old number of keys from its parent.
+    pub(super) fn mark_lost_leaves(
+        &mut self,
+        backend: &LayeredStore,
+        range: KeyRange<'_>,
+    ) -> Result<()> {
+        let (KeyRange::One(first) | KeyRange::From(first) | KeyRange::Between(first, _)) = range;
+        for span in lost_spans(backend, LATEST)? {
+            if range.contains(&span.start) {
+                self.note_mark(&span.start)?;
+            } else if span.contains(first) {
+                self.note_mark(first)?;
+            }
+        }
+        Ok(())
     }
 
     /// Takes `key` out of the hash, the sizes and its lease, without reading its value and without a change

@@ -21,7 +21,10 @@ impl BatchWriter<'_> {
         let Some((keys, last_change)) = self.take_piece(key)? else {
             return Ok(false);
         };
-        for key in self.readable_keys(backend, KeyRange::Between(&keys.start, &keys.end))? {
+        let range = KeyRange::Between(&keys.start, &keys.end);
+        self.batch.stored_mut().below().outdate_lost();
+        self.mark_lost_leaves(backend, range)?;
+        for key in self.readable_keys(backend, range)? {
             self.delete_without_history(&key, last_change)?;
         }
         self.batch.put(UNDO_LOG, &last_change.log_key(), LOST)?;
@@ -34,7 +37,7 @@ impl BatchWriter<'_> {
 
     fn delete_without_history(&mut self, key: &[u8], change: Revision) -> Result<()> {
         let Some(lease) = lease_of(self, key)? else {
-            return Ok(());
+            return self.note_mark(key);
         };
         let entry = leased_key(lease, key);
         if lease != 0 && unless_damaged(self.batch.peek(LEASED, &entry))?.is_some() {

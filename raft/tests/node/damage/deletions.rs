@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use varve_types::KeyRange;
+
 use super::long_keys::{delete_all, filled, long_key};
 use super::stores::{Damaged, Kind, value_at};
 use super::{copy_of, key, pages};
@@ -73,4 +75,41 @@ fn a_damaged_leaf_of_range_tombstones_or_long_keys_costs_no_short_key() {
     let (deleted, spared) = worst_loss("tree 7");
     assert!(deleted <= 3, "{deleted}");
     assert_eq!(spared, 0);
+}
+
+#[test]
+fn keys_whose_deletion_misses_their_damaged_leaf_are_neither_counted_nor_rescued() {
+    for is_replayed in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let closed = if is_replayed {
+            let (store, _) = filled(dir.path(), SHORT_KEYS, 100);
+            store.apply(&delete_all()).unwrap();
+            copy_of(dir.path())
+        } else {
+            with_pending_deletion(dir.path());
+            dir
+        };
+        let kinds = pages::kinds(
+            &Kind::Member.store_file(closed.path()),
+            Kind::Member.trees(),
+        );
+        for leaf in &kinds["leaf of LATEST"] {
+            let copy = copy_of(closed.path());
+            pages::flip(&Kind::Member.store_file(copy.path()), *leaf, 32_000);
+            let store = Kind::Member.open(copy.path());
+            store.await_sweep();
+            store.compact();
+            let counted = store
+                .view()
+                .unwrap()
+                .count(KeyRange::Between(b"k", b"l"), 0);
+            assert!(counted.unwrap_err().is_damage(), "leaf {leaf}");
+            assert!(!store.vacuum(), "the leaf keeps deleted values");
+            store.close();
+            let keys = Vec::from_iter((0..SHORT_KEYS).map(key));
+            let keys = Vec::from_iter(keys.iter().map(Vec::as_slice));
+            let (_, values) = Kind::Member.rescue(copy.path(), &keys);
+            assert!(values.iter().all(Option::is_none), "leaf {leaf}");
+        }
+    }
 }
