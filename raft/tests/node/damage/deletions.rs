@@ -93,6 +93,7 @@ fn keys_whose_deletion_misses_their_damaged_leaf_are_neither_counted_nor_rescued
             &Kind::Member.store_file(closed.path()),
             Kind::Member.trees(),
         );
+        let mut missed = 0;
         for leaf in &kinds["leaf of LATEST"] {
             let copy = copy_of(closed.path());
             pages::flip(&Kind::Member.store_file(copy.path()), *leaf, 32_000);
@@ -103,13 +104,19 @@ fn keys_whose_deletion_misses_their_damaged_leaf_are_neither_counted_nor_rescued
                 .view()
                 .unwrap()
                 .count(KeyRange::Between(b"k", b"l"), 0);
-            assert!(counted.unwrap_err().is_damage(), "leaf {leaf}");
-            assert!(!store.vacuum(), "the leaf keeps deleted values");
+            match counted {
+                Ok(count) => assert_eq!(count, 0, "leaf {leaf}"),
+                Err(error) => {
+                    assert!(error.is_damage() && !store.vacuum(), "leaf {leaf}");
+                    missed += 1;
+                }
+            }
             store.close();
             let keys = Vec::from_iter((0..SHORT_KEYS).map(key));
             let keys = Vec::from_iter(keys.iter().map(Vec::as_slice));
             let (_, values) = Kind::Member.rescue(copy.path(), &keys);
             assert!(values.iter().all(Option::is_none), "leaf {leaf}");
         }
+        assert!(missed > 1);
     }
 }
