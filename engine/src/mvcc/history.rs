@@ -22,7 +22,7 @@ use std::ops::{Bound, ControlFlow};
 use varve_types::KeyRange;
 
 use super::budget::StepBudget;
-use super::deletion::unswept;
+use super::deletion::{PackedPeeks, is_masked, unswept};
 use super::entries::{
     decode, decode_change, has_all_metadata, has_fields, peek, peek_scan, scan, whole_unless,
 };
@@ -67,13 +67,22 @@ pub(super) fn version_at<'r>(
     target: Revision,
     needs_value: bool,
 ) -> Result<Option<Version<'r>>> {
-    from_head(
-        read,
-        key,
-        head_at(read, key, target, needs_value)?,
-        target,
-        needs_value,
-    )
+    let head = head_at(read, key, target, needs_value, &mut Masking::default())?;
+    from_head(read, key, head, target, needs_value)
+}
+
+/// Remembers whether a read goes through the mask of deferred deletions. Asking for each deleted key
+/// would double the cost of finding its version.
+#[derive(Default)]
+struct Masking(Option<bool>);
+
+impl Masking {
+    fn is_on(&mut self, read: &dyn Read) -> Result<bool> {
+        match self.0 {
+            Some(is_on) => Ok(is_on),
+            None => Ok(*self.0.insert(is_masked(read)?)),
+        }
+    }
 }
 
 /// The entry at which the search for a version begins, and its tree.
@@ -85,26 +94,32 @@ fn head_at<'r>(
     key: &[u8],
     target: Revision,
     needs_value: bool,
+    masking: &mut Masking,
 ) -> Result<Option<Head<'r>>> {
     let suffices = |bytes: &[u8]| {
         VersionRecord::decode(bytes).is_some_and(|head| !needs_value || head.modified > target)
     };
     match peek(read, LATEST, key, suffices)? {
         Some(head) => Ok(Some((LATEST, head))),
-        None => head_of_deleted(read, key, target),
+        None => match unswept_head(read, key, target, masking)? {
+            None => Ok(read.get(DEAD, key)?.map(|head| (DEAD, Peek::whole(head)))),
+            head => Ok(head),
+        },
     }
 }
 
-/// Returns the same as [`head_at`] for a key that is not live.
-fn head_of_deleted<'r>(
+/// Returns the last record of `key` in place of its tombstone, if a deferred deletion after `target` has
+/// yet to move that record.
+fn unswept_head<'r>(
     read: &'r dyn Read,
     key: &[u8],
     target: Revision,
+    masking: &mut Masking,
 ) -> Result<Option<Head<'r>>> {
-    if let Some(head) = unswept(read, key, target)? {
-        return Ok(Some((LATEST, Peek::whole(head))));
+    if !masking.is_on(read)? {
+        return Ok(None);
     }
-    Ok(read.get(DEAD, key)?.map(|head| (DEAD, Peek::whole(head))))
+    Ok(unswept(read, key, target)?.map(|head| (LATEST, Peek::whole(head))))
 }
 
 fn from_head<'r>(
@@ -198,6 +213,7 @@ fn next_step(record: &VersionRecord<'_>, target: Revision) -> Option<Revision> {
 pub(super) struct Trails {
     /// For each key with many later versions, the changes that walks have passed, newest first.
     passed: HashMap<Vec<u8>, Vec<Revision>>,
+    masking: Masking,
 }
 
 impl Trails {
@@ -214,7 +230,7 @@ impl Trails {
                 return walk_back(read, key, step, target, true, |step| trail.push(step));
             }
         }
-        let Some((tree, entry)) = head_at(read, key, target, true)? else {
+        let Some((tree, entry)) = head_at(read, key, target, true, &mut self.masking)? else {
             return Ok(None);
         };
         let head = decode(tree, key, &entry.bytes)?;
@@ -370,14 +386,18 @@ pub(super) fn walk_at(
         budget,
         visit,
         wasted_bytes: 0,
+        masking: Masking::default(),
         end: None,
     };
     // Deleted keys are read in chunks. One scan then reads the live keys in each chunk's range.
     let mut from: Option<Vec<u8>> = after.map(<[u8]>::to_vec);
     loop {
         let bounds = bounds_after(range.bounds(), direction, from.as_deref());
-        let DeadChunk { keys, until } = walk.dead_chunk(bounds)?;
-        walk.merge(bounds_until(bounds, direction, until.as_deref()), &keys)?;
+        let DeadChunk { tombstones, until } = walk.dead_chunk(bounds)?;
+        walk.merge(
+            bounds_until(bounds, direction, until.as_deref()),
+            &tombstones,
+        )?;
         if let Some(end) = walk.end {
             return Ok(end);
         }
@@ -428,6 +448,7 @@ struct OldWalk<'r, 'v> {
     /// The bytes of newer values that the scan has read in vain, less the cost of the lookups that it has
     /// saved. From [`MAX_WASTED_SCAN_BYTES`] on, the walk looks up each value that it needs.
     wasted_bytes: usize,
+    masking: Masking,
     /// Why this scan of an old revision stopped: `Some(Some(key))` if it reached its work limit at
     /// `key`, `Some(None)` if the caller's callback stopped it. `None` while it runs.
     end: Option<Option<Vec<u8>>>,
@@ -435,7 +456,7 @@ struct OldWalk<'r, 'v> {
 
 /// The next deleted keys that a range read at an old revision has fetched, in scan order.
 struct DeadChunk {
-    keys: Vec<Vec<u8>>,
+    tombstones: PackedPeeks,
     /// The key after which the scan for deleted keys must resume, or `None` if it reached the end of the
     /// range.
     until: Option<Vec<u8>>,
@@ -445,7 +466,7 @@ impl OldWalk<'_, '_> {
     /// Reads the next keys within `bounds` that were deleted after the target revision. Leaves at
     /// least half of the budget for the live keys between them.
     fn dead_chunk(&mut self, bounds: Bounds<'_>) -> Result<DeadChunk> {
-        let mut keys = Vec::new();
+        let mut tombstones = PackedPeeks::default();
         let mut until = None;
         let mut left = self.budget.half().clamp(1, DEAD_CHUNK);
         scan(
@@ -456,7 +477,7 @@ impl OldWalk<'_, '_> {
             &mut |key, bytes| {
                 let deleted = decode(DEAD, key, bytes)?.modified;
                 if deleted > self.target {
-                    keys.push(key.to_vec());
+                    tombstones.push(key, &Peek::whole(bytes));
                 } else if self.budget.counts_tombstone(deleted.main) {
                     self.budget.spend(0);
                 } else {
@@ -470,12 +491,12 @@ impl OldWalk<'_, '_> {
                 Ok(ControlFlow::Break(()))
             },
         )?;
-        Ok(DeadChunk { keys, until })
+        Ok(DeadChunk { tombstones, until })
     }
 
     /// Visits the live keys within `bounds` and the `dead` ones, in order.
-    fn merge(&mut self, bounds: Bounds<'_>, dead: &[Vec<u8>]) -> Result<()> {
-        let mut dead = dead.iter().map(Vec::as_slice).peekable();
+    fn merge(&mut self, bounds: Bounds<'_>, dead: &PackedPeeks) -> Result<()> {
+        let mut dead = dead.iter().peekable();
         let direction = self.way.direction;
         let mut after = None;
         loop {
@@ -483,8 +504,9 @@ impl OldWalk<'_, '_> {
             let from = after.take();
             let rest = bounds_after(bounds, direction, from.as_deref());
             heads.scan_latest(self.read, rest, &mut |key, head, value_bytes| {
-                let is_before =
-                    |deleted: &&[u8]| (*deleted < key) == (direction == Direction::Forward);
+                let is_before = |(deleted, _): &(&[u8], _)| {
+                    (*deleted < key) == (direction == Direction::Forward)
+                };
                 while let Some(deleted) = dead.next_if(is_before) {
                     if self.pass_deleted(deleted)?.is_break() {
                         return Ok(ControlFlow::Break(()));
@@ -549,8 +571,9 @@ impl OldWalk<'_, '_> {
         self.pass_old(key, version)
     }
 
-    fn pass_deleted(&mut self, key: &[u8]) -> Result<ControlFlow<()>> {
-        let head = head_of_deleted(self.read, key, self.target)?;
+    fn pass_deleted(&mut self, (key, tombstone): (&[u8], Peek<'_>)) -> Result<ControlFlow<()>> {
+        let head = unswept_head(self.read, key, self.target, &mut self.masking)?;
+        let head = head.or(Some((DEAD, tombstone)));
         let version = from_head(self.read, key, head, self.target, self.way.needs_values())?;
         self.pass_old(key, version)
     }

@@ -351,6 +351,9 @@ impl<T: Deref<Target: Read>> Read for Compressed<T> {
         let mut bytes = Vec::new();
         let mut failed = Ok(());
         (self.inner).peek_scan(tree, bounds, direction, &mut |key, stored| {
+            if let Some(head) = self.sole_head(tree, &stored) {
+                return visit(key, head);
+            }
             let length = self.uncover(tree, key, &stored, &mut bytes);
             let bytes = Cow::Borrowed(&bytes[..]);
             let plain = length.map(|it| it.map_or(stored, |length| Peek { bytes, length }));

@@ -80,6 +80,11 @@ fn backend_error(error: MvccError) -> BackendError {
 /// tombstones) and 2 (long keys).
 const UNSWEPT: u8 = 3;
 
+/// Returns whether `read` goes through the mask.
+pub(in crate::mvcc) fn is_masked(read: &dyn Read) -> Result<bool> {
+    Ok(read.peek(PIECES, &[UNSWEPT])?.is_some())
+}
+
 /// Returns the last record of `key`, if a deletion piece (range tombstone) deletes it after
 /// `target`. The same record is in UNDO_LOG, but computing that entry means reading the whole
 /// piece. Returns `None` if the mask is not active.
@@ -171,6 +176,7 @@ fn value_of(stored: &dyn Read, tree: TreeId, key: &[u8], is_whole: bool) -> Resu
                 Value::Computed(Peek::whole(without_pieces(&state)))
             }));
         }
+        PIECES if key == [UNSWEPT] => return Ok(Value::Computed(Peek::whole(&[][..]))),
         PIECES if key.first() == Some(&UNSWEPT) => {
             let at = 1 + size_of::<LogKey>();
             let piece = covering(stored, Order::Key, &key[at..])?;

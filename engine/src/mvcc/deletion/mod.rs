@@ -58,7 +58,7 @@ use crate::backend::{self, Bounds, Direction, Peek, break_if, is_empty, successo
 
 pub use announcement::announcement;
 pub use limits::DeletionLimits;
-pub(super) use mask::{Mask, MaskedBatch, unswept};
+pub(super) use mask::{Mask, MaskedBatch, is_masked, unswept};
 pub(super) use packed_peeks::PackedPeeks;
 pub(super) use piece::KEEP_PIECES_TWICE;
 #[cfg(test)]

@@ -19,7 +19,7 @@ impl PackedPeeks {
         self.bytes = 0;
     }
 
-    pub(super) fn push(&mut self, key: &[u8], found: &Peek<'_>) {
+    pub(in crate::mvcc) fn push(&mut self, key: &[u8], found: &Peek<'_>) {
         self.entries.push(key, &found.bytes);
         self.lengths.push(found.length);
         self.bytes += key.len() + found.length;
@@ -34,7 +34,7 @@ impl PackedPeeks {
         self.bytes
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], Peek<'_>)> {
+    pub(in crate::mvcc) fn iter(&self) -> impl Iterator<Item = (&[u8], Peek<'_>)> {
         let entries = self.entries.iter().zip(&self.lengths);
         entries.map(|((key, bytes), &length)| {
             let bytes = Cow::Borrowed(bytes);
