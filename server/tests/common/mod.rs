@@ -157,6 +157,14 @@ impl Member {
         assert!(send_signal(&self.child.as_ref().unwrap().0, name));
     }
 
+    /// Sends SIGSTOP, and waits until it takes effect. Other threads may answer a request until then.
+    pub fn pause(&self) {
+        self.send_signal("STOP");
+        let path = format!("/proc/{}/stat", self.child.as_ref().unwrap().0.id());
+        let is_stopped = || std::fs::read_to_string(&path).unwrap().contains(") T ");
+        wait_until("the member is stopped", is_stopped);
+    }
+
     pub fn peer_url(&self) -> String {
         format!("http://127.0.0.1:{}", self.peer_port)
     }

@@ -171,6 +171,38 @@ async fn a_read_that_waits_at_an_isolated_member_is_refused_in_time_for_a_retry(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn gets_at_a_follower_wait_for_the_leader_however_long_it_pauses() {
+    let cluster = Cluster::start(3, &["--election-timeout=10000", "--workers=32"]);
+    let leader = cluster.leader().await;
+    let grpc = Grpc::to(&cluster.members[(leader + 1) % 3]).await;
+    let long = "v".repeat(100_000);
+    grpc.put("short", "1").await.unwrap();
+    grpc.put("long", &long).await.unwrap();
+    let get = |key: &'static str, serializable| RangeRequest {
+        key: key.into(),
+        serializable,
+        ..RangeRequest::default()
+    };
+    for pause in [20, 400].map(Duration::from_millis) {
+        cluster.members[leader].pause();
+        let mut calls =
+            ["short", "long", "none"].map(|key| grpc.start("KV/Range", get(key, false)));
+        let hasty = grpc.with("grpc-timeout", "10m");
+        let late = hasty.call::<()>("KV/Range", get("short", false)).await;
+        assert_eq!(late.unwrap_err().0, 4);
+        let stale: RangeResponse = grpc.call("KV/Range", get("short", true)).await.unwrap();
+        assert_eq!(stale.count, 1);
+        assert!(timeout(pause, &mut calls[0].head).await.is_err());
+        cluster.members[leader].send_signal("CONT");
+        for (call, value) in calls.iter_mut().zip([Some("1"), Some(&long), None]) {
+            let found: RangeResponse = call.next().await.unwrap();
+            let found = found.kvs.first().map(|kv| &kv.value[..]);
+            assert_eq!(found, value.map(str::as_bytes));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cancelled_or_timed_out_write_does_not_fail_the_writes_batched_with_it() {
     let cluster = Cluster::start(2, &["--election-timeout=3000"]);
     let grpc = Grpc::to(&cluster.members[0]).await;
