@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, timeout};
 use varve::api::{self, Credentials, Failure, Gate, code};
-use varve::service::GivesUp;
+use varve::service::{Confirmation, GivesUp};
 use varve::telemetry::metrics::{Call, Method};
 use varve_etcd_api::RangeRequest;
 use varve_types::ApiError;
@@ -49,6 +49,8 @@ pub(crate) struct CallMetadata<'l> {
     pub(crate) needs_leader: bool,
     /// Whether the call comes from etcd's Go client, the only one that sends its API version.
     is_go_client: bool,
+    /// The batch of reads that a get has joined before it became an ordinary call.
+    pub(crate) confirmation: Option<Confirmation>,
 }
 
 impl<'l> CallMetadata<'l> {
@@ -61,6 +63,7 @@ impl<'l> CallMetadata<'l> {
             user: link.peer.user(&link.service.http.cors, headers),
             needs_leader: needs_leader(headers),
             is_go_client: headers.contains_key(API_VERSION),
+            confirmation: None,
         }
     }
 
@@ -429,6 +432,7 @@ async fn open<'c>(
     gate.gives_up = gives_up.clone();
     gate.needs_leader = metadata.needs_leader;
     gate.resumes_watches = metadata.is_go_client;
+    gate.confirmation = metadata.confirmation;
     let asked = Box::new(UnreadCall {
         link,
         call,

@@ -1,7 +1,8 @@
 //! Answers gets of single keys without a future for each, which would take a quarter of their time.
 //!
 //! The linearizable gets that arrive together wait for one confirmation by the leader. Whatever is
-//! unusual, such as an error, a cold value or a long wait, turns a get into an ordinary call.
+//! unusual, such as an error, a cold value or a long wait, turns a get into an ordinary call. That
+//! call goes on with the same confirmation.
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
@@ -36,7 +37,10 @@ pub(crate) struct GetTable<'l> {
 impl Get {
     /// Returns the get of a call, if its request has arrived and its client is known without a wait.
     pub(crate) fn of(link: &CallContext, route: Route, fresh: &mut FreshCall<'_>) -> Option<Self> {
-        if route != Route::Etcd(Method::Range) || !fresh.call.deadline.is_none_or(is_distant) {
+        if route != Route::Etcd(Method::Range)
+            || !fresh.call.deadline.is_none_or(is_distant)
+            || !link.service.node.leaderless_for().is_zero()
+        {
             return None;
         }
         let range = fresh.incoming.peek_one().filter(api::is_get)?;
@@ -92,14 +96,19 @@ impl<'l> GetTable<'l> {
 }
 
 async fn answer_batch<'l>(link: &'l CallContext, gets: Vec<(FreshCall<'l>, Get)>) {
+    let confirmation = link.session.confirm();
     let is_confirmed = tokio::select! {
         biased;
-        confirmed = link.session.confirm() => confirmed.is_ok(),
+        confirmed = confirmation.wait() => confirmed.is_ok(),
         () = link.deadlines.shared_timer() => false,
     };
-    let answer = |(fresh, get): (FreshCall<'l>, Get)| match is_confirmed {
-        true => get.answer(link, fresh),
-        false => Some(fresh.run(link).boxed()),
+    let answer = |(mut fresh, get): (FreshCall<'l>, Get)| {
+        fresh.metadata.confirmation = Some(confirmation.clone());
+        if is_confirmed {
+            get.answer(link, fresh)
+        } else {
+            Some(fresh.run(link).boxed())
+        }
     };
     join_all(gets.into_iter().filter_map(answer)).await;
 }

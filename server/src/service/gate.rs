@@ -22,7 +22,8 @@ use varve_types::{ApiError, Command};
 
 use super::credentials::PasswordCheck;
 use super::{
-    Answer, BatchedWrite, Credentials, GivesUp, Guarded, Needs, Service, Session, WriteOutcome,
+    Answer, BatchedWrite, Confirmation, Credentials, GivesUp, Guarded, Needs, Service, Session,
+    WriteOutcome,
 };
 use crate::login::caller_without_password;
 use crate::telemetry::audit::{Origin, Pending};
@@ -51,6 +52,8 @@ pub struct Gate {
     /// Whether the client is known to resume the watches of a stream that the member closes. A frontend
     /// sets it.
     pub resumes_watches: bool,
+    /// The batch of reads that the request has joined since it arrived, if any. A frontend sets it.
+    pub confirmation: Option<Confirmation>,
     /// Whether the request began after the member had stopped accepting requests. An earlier one is
     /// executed, however late its last bytes arrive.
     pub(crate) is_too_late: bool,
@@ -71,6 +74,7 @@ impl Gate {
             gives_up: GivesUp::default(),
             needs_leader: false,
             resumes_watches: false,
+            confirmation: None,
             is_grpc: false,
         }
     }
@@ -263,8 +267,9 @@ impl Gate {
     ) -> Result<(&Guarded, BorrowedView), WireError> {
         let service = self.admit(request).await?;
         if !serializable && !service.node.decides_alone() {
-            let confirmed = match &self.session {
-                Some(session) => Some(session.confirm().await),
+            let join = || self.session.as_deref().map(Session::confirm);
+            let confirmed = match self.confirmation.clone().or_else(join) {
+                Some(confirmation) => Some(confirmation.wait().await),
                 None => None,
             };
             match confirmed {

@@ -47,7 +47,7 @@ pub use parts::{ClusterLinks, HttpSettings, Identity, Lifecycle};
 pub use peer::Peer;
 pub(crate) use readiness::get_ready;
 pub(crate) use reads::{PIECE_BYTES, is_plain_get};
-pub use session::{BatchedWrite, RunningBatch, Session};
+pub use session::{BatchedWrite, Confirmation, RunningBatch, Session};
 pub(crate) use snapshots::SnapshotPart;
 pub use state::{RequestLimits, Service};
 pub(crate) use token_uses::share_tokens;

@@ -81,6 +81,18 @@ impl Drop for BatchedWrite {
     }
 }
 
+/// The outcome of a batch of linearizable reads.
+#[derive(Clone, Default)]
+pub struct Confirmation(Arc<SetOnce<Result<(), ApiError>>>);
+
+impl Confirmation {
+    /// Waits until this member has applied every write that any member acknowledged before the batch
+    /// was joined.
+    pub async fn wait(&self) -> Result<(), ApiError> {
+        *self.0.wait().await
+    }
+}
+
 /// The state that the requests of one connection share.
 pub struct Session {
     /// The node. A request holds the session instead, because all threads share this reference count.
@@ -98,7 +110,7 @@ struct OpenBatches {
     /// A scratch buffer in which each write is encoded before it joins a batch.
     body: Vec<u8>,
     /// The outcome of a batch of linearizable reads. `None` until a read joins the next batch.
-    reads: Option<Arc<SetOnce<Result<(), ApiError>>>>,
+    reads: Option<Confirmation>,
 }
 
 impl Session {
@@ -172,10 +184,9 @@ impl Session {
         })
     }
 
-    /// Waits until this member has applied every write that any member acknowledged before this call.
-    pub async fn confirm(&self) -> Result<(), ApiError> {
-        let reads = Arc::clone(self.open.lock().reads.get_or_insert_default());
-        *reads.wait().await
+    /// Joins the open batch of linearizable reads.
+    pub fn confirm(&self) -> Confirmation {
+        self.open.lock().reads.get_or_insert_default().clone()
     }
 
     /// Closes the open batches and returns them. The frontend must run each to completion, or drop
@@ -192,7 +203,7 @@ impl Session {
             let client = open.client.clone();
             batches.push(Box::pin(async move {
                 let read = super::ask(|responder| client.read_batch(responder)).await;
-                let _ = reads.set(read.map(drop));
+                let _ = reads.0.set(read.map(drop));
             }));
         }
         batches

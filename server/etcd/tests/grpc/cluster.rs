@@ -174,7 +174,8 @@ async fn a_read_that_waits_at_an_isolated_member_is_refused_in_time_for_a_retry(
 async fn gets_at_a_follower_wait_for_the_leader_however_long_it_pauses() {
     let cluster = Cluster::start(3, &["--election-timeout=10000", "--workers=32"]);
     let leader = cluster.leader().await;
-    let grpc = Grpc::to(&cluster.members[(leader + 1) % 3]).await;
+    let follower = &cluster.members[(leader + 1) % 3];
+    let grpc = Grpc::to(follower).await;
     let long = "v".repeat(100_000);
     grpc.put("short", "1").await.unwrap();
     grpc.put("long", &long).await.unwrap();
@@ -200,6 +201,14 @@ async fn gets_at_a_follower_wait_for_the_leader_however_long_it_pauses() {
             assert_eq!(found, value.map(str::as_bytes));
         }
     }
+    cluster.members[leader].pause();
+    let before = follower.metric("varve_read_batches_total");
+    let mut call = grpc.start("KV/Range", get("short", false));
+    sleep(Duration::from_millis(400)).await;
+    cluster.members[leader].send_signal("CONT");
+    call.next::<()>().await.unwrap();
+    let confirmations = follower.metric("varve_read_batches_total") - before;
+    assert_eq!(confirmations, 1.0, "a long wait does not begin anew");
 }
 
 #[tokio::test(flavor = "multi_thread")]
