@@ -55,6 +55,7 @@ mod node;
 mod options;
 mod quota;
 mod range;
+mod reader;
 mod record;
 mod reply;
 mod snapshot;
@@ -90,6 +91,7 @@ pub use options::{
     RangeLimits,
 };
 pub use range::RangeCursor;
+pub use reader::{BorrowedView, Reader};
 pub use reply::reply_bytes;
 #[doc(hidden)]
 #[cfg(all(feature = "codecs", feature = "simulation"))]
@@ -101,7 +103,7 @@ pub use snapshot::{
 #[cfg(feature = "codecs")]
 pub use snapshot::{SnapshotFact, SnapshotFileError, SnapshotFileReader, SnapshotFileWriter};
 pub use space::{SpaceLine, SpaceQuery};
-pub use store::{BorrowedView, CommandResponse, Published, Reader, Reply, Store, WriteTxn};
+pub use store::{CommandResponse, Published, Reply, Store, WriteTxn};
 pub use txn::CompressedValues;
 pub use upgrade::is_outdated;
 pub use usage::{always_grows, may_grow};

@@ -1,10 +1,9 @@
 //! The store and its single writer.
 
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Instant;
 
-use arc_swap::{ArcSwap, Guard};
+use arc_swap::ArcSwap;
 use varve_types::{
     AlarmResponse, ApiError, ClusterVersion, Command, DeleteRangeResponse, KeyValue,
     LeaseGrantResponse, PutResponse, TxnResponse,
@@ -22,6 +21,7 @@ use super::keys::{MEMBER, RESERVED, Revision, numbered};
 use super::layers::{StoredBatch, StoredSnapshot};
 use super::lease::{self, LeaseChange};
 use super::options::{BatchOptions, CommandLimits, CompactBudget};
+use super::reader::Reader;
 use super::reply::{self, PreviousValues, ReplyBudget};
 use super::state::MvccState;
 use super::times::{Dating, TimeMark, date};
@@ -83,42 +83,6 @@ pub struct Reply {
     pub revision: i64,
     /// The response, or the reason for refusing the command. A refused command changes nothing.
     pub result: std::result::Result<CommandResponse, ApiError>,
-}
-
-/// A cheap handle for readers. It gives the newest published state without taking a lock.
-#[derive(Clone)]
-pub struct Reader {
-    newest: Arc<ArcSwap<View>>,
-}
-
-impl Reader {
-    /// Returns the newest published state.
-    pub fn view(&self) -> Arc<View> {
-        self.newest.load_full()
-    }
-
-    /// Returns the newest published state for a short time.
-    pub fn borrow(&self) -> BorrowedView {
-        BorrowedView(self.newest.load())
-    }
-}
-
-/// A view that costs no write to its reference count, which all readers share. That holds for the
-/// first few that a thread has at once.
-pub struct BorrowedView(Guard<Arc<View>>);
-
-impl Deref for BorrowedView {
-    type Target = Arc<View>;
-
-    fn deref(&self) -> &Arc<View> {
-        &self.0
-    }
-}
-
-impl From<Arc<View>> for BorrowedView {
-    fn from(view: Arc<View>) -> Self {
-        Self(Guard::from_inner(view))
-    }
 }
 
 /// The revisioned store. This handle is its only writer.

@@ -167,7 +167,8 @@ impl<'l> Tables<'l> {
         &mut self,
         link: &'l CallContext,
     ) -> impl Iterator<Item = BoxFuture<'l, ()>> {
-        (self.writes.take_batches(link)).chain(self.gets.take_futures(link))
+        let writes = self.writes.take_batches(link);
+        writes.chain(self.gets.take_futures(link))
     }
 }
 
@@ -215,28 +216,26 @@ pub(crate) fn answer<'l>(
         replies,
         _finite: route.is_finite().then(|| link.finite_calls.begin()),
     };
-    let mut incoming = match CallReceiver::new(link, request.into_body(), route.method(), encoding)
-    {
+    let incoming = match CallReceiver::new(link, request.into_body(), route.method(), encoding) {
         Ok(incoming) => incoming,
         Err(failure) => {
             call.end(link, Err(failure));
             return None;
         }
     };
-    if !call.may_leave
-        && let Some(begun) = BegunWrite::of(link, route, &metadata, &mut incoming)
-    {
-        tables.writes.add(link, call, incoming, begun);
-        return None;
-    }
     let mut fresh = FreshCall {
         call,
         metadata,
         incoming,
     };
-    if !fresh.call.may_leave
-        && let Some(get) = Get::of(link, route, &mut fresh)
-    {
+    if fresh.call.may_leave {
+        return Some(fresh.run(link));
+    }
+    if let Some(begun) = BegunWrite::of(link, route, &fresh.metadata, &mut fresh.incoming) {
+        tables.writes.add(link, fresh.call, fresh.incoming, begun);
+        return None;
+    }
+    if let Some(get) = Get::of(link, route, &mut fresh) {
         tables.gets.add(link, fresh, get);
         return None;
     }

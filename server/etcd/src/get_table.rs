@@ -1,4 +1,4 @@
-//! Answers gets of single keys without a future for each, which would take a quarter of their time.
+//! Answers gets of single keys without a future for each.
 //!
 //! The linearizable gets that arrive together wait for one confirmation by the leader. Whatever is
 //! unusual, such as an error, a cold value or a long wait, turns a get into an ordinary call. That
@@ -15,11 +15,8 @@ use varve_etcd_api::protobuf::range_key;
 use crate::call::{FreshCall, OpenCall};
 use crate::context::CallContext;
 use crate::deadlines::is_distant;
-use crate::methods::Route;
-use crate::replies::{PREFIX_BYTES, write_prefix};
-
-/// Initial capacity in bytes of a reply.
-const REPLY_BYTES: usize = 512;
+use crate::methods::{Route, text_of};
+use crate::replies::{RANGE_REPLY_BYTES, message_buffer, write_prefix};
 
 /// The request of a call that reads one key, and the gate of its client.
 pub(crate) struct Get {
@@ -57,15 +54,14 @@ impl Get {
         let request_bytes = incoming.longest;
         let mut charge = incoming.take_peeked();
         let covered = charge.cover(reply.capacity()).map_err(api::Failure::from);
-        let error = covered.as_ref().err().map(|failure| &*failure.message);
-        (self.gate).finish(call.counted.as_ref(), request_bytes, error);
+        self.gate
+            .finish(call.counted.as_ref(), request_bytes, text_of(&covered));
         let rest = call.reply(link, covered.map(|()| charge.hold(reply)))?;
         Some(rest.boxed())
     }
 
     fn encode(&self, call: &OpenCall) -> Option<Vec<u8>> {
-        let mut out = Vec::with_capacity(REPLY_BYTES);
-        out.resize(PREFIX_BYTES, 0);
+        let mut out = message_buffer(RANGE_REPLY_BYTES);
         let started = call.counted.as_ref()?.started();
         api::get_at_once(&self.gate, &self.range, started, &mut out, range_key)?
             .encode_raw(&mut out);

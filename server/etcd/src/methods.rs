@@ -16,7 +16,7 @@ use varve_etcd_api::protobuf::range_key;
 use varve_etcd_api::{Body, HealthRequest, HealthResponse, RangeRequest, RangeStreamResponse};
 
 use crate::context::CallContext;
-use crate::replies::{PREFIX_BYTES, framed, write_prefix};
+use crate::replies::{PREFIX_BYTES, RANGE_REPLY_BYTES, framed, message_buffer, write_prefix};
 use crate::requests::{CallReceiver, QUEUED_REQUESTS};
 
 /// The value of [`HealthResponse::status`] for a service that works.
@@ -114,7 +114,8 @@ macro_rules! routes {
 
 varve::methods!(routes);
 
-fn text_of<T>(outcome: &Result<T, Failure>) -> Option<&str> {
+/// Returns the message of a failure.
+pub(crate) fn text_of<T>(outcome: &Result<T, Failure>) -> Option<&str> {
     outcome.as_ref().err().map(|failure| &*failure.message)
 }
 
@@ -237,8 +238,7 @@ impl<'c> UnreadCall<'c> {
 async fn whole_range(link: &CallContext, mut reply: RangeReply) -> Result<EncodedReply, Failure> {
     let mut pieces = Vec::new();
     let mut length = 0;
-    let mut out = Vec::with_capacity(512);
-    out.resize(PREFIX_BYTES, 0);
+    let mut out = message_buffer(RANGE_REPLY_BYTES);
     loop {
         let end = reply.piece(&mut out, range_key).await?;
         end.as_ref().inspect(|end| end.encode_raw(&mut out));

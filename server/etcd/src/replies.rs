@@ -23,17 +23,24 @@ use crate::context::CallContext;
 pub(crate) const GRPC: &str = "application/grpc";
 /// Size in bytes of the prefix of a gRPC message.
 pub(crate) const PREFIX_BYTES: usize = 5;
+/// Initial capacity in bytes of the reply to a range.
+pub(crate) const RANGE_REPLY_BYTES: usize = 512;
 /// Maximum size in bytes of a reply buffer that is passed to `h2` whole. Longer ones are split to fit the
 /// flow-control window.
 const SHORT_BYTES: usize = 32 << 10;
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
+/// Returns a buffer for a message, which begins with a zeroed prefix.
+pub(crate) fn message_buffer(capacity: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(capacity);
+    out.resize(PREFIX_BYTES, 0);
+    out
+}
+
 /// Encodes a message with its gRPC length prefix.
 pub(crate) fn framed(message: &impl Message) -> Vec<u8> {
-    let length = message.encoded_len();
-    let mut out = Vec::with_capacity(PREFIX_BYTES + length);
-    out.resize(PREFIX_BYTES, 0);
+    let mut out = message_buffer(PREFIX_BYTES + message.encoded_len());
     message.encode_raw(&mut out);
     write_prefix(&mut out);
     out

@@ -22,9 +22,9 @@ pub(super) fn counted(metrics: &Metrics, kind: Kind, started: Instant) -> impl F
     kinds[kind as usize] = 1;
     metrics.own().count_requests(&kinds);
     move |is_success| {
-        metrics
-            .own()
-            .observe_reads(&kinds, started.elapsed(), is_success)
+        // The read may have moved to another thread.
+        let own = metrics.own();
+        own.observe_reads(&kinds, started.elapsed(), is_success);
     }
 }
 
@@ -129,7 +129,9 @@ impl TwoStepWrite for TxnRequest {
 }
 
 async fn read_txn(gate: &Gate, txn: &varve_types::TxnRequest<'_>) -> Result<WriteOutcome, Failure> {
-    let (service, view) = (gate.read(&Request::Txn(txn.clone()), txn.is_serializable())).await?;
+    let (service, view) = gate
+        .read(&Request::Txn(txn.clone()), txn.is_serializable())
+        .await?;
     if let Some(outcome) = service.read_short_txn(&view, txn)? {
         return Ok(outcome);
     }

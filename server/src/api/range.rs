@@ -48,7 +48,8 @@ fn closing(header: ResponseHeader, end: RangeEnd) -> RangeResponse {
 
 /// Returns whether `range` is a valid request for the newest version of one key.
 pub fn is_get(range: &RangeRequest) -> bool {
-    (range.request())
+    range
+        .request()
         .is_ok_and(|request| is_plain_get(&request) && validate_range(&request).is_ok())
 }
 
@@ -112,7 +113,9 @@ impl RangeReply {
     async fn new(gate: &Gate, range: RangeRequest) -> Result<Self, Failure> {
         let request = range.request()?;
         validate_range(&request)?;
-        let (service, mut view) = (gate.read(&Request::Range(request), range.serializable)).await?;
+        let (service, mut view) = gate
+            .read(&Request::Range(request), range.serializable)
+            .await?;
         if cold::is_cold_get(&view, &request) {
             drop(view);
             Box::pin(service.fetch(request.key.to_vec())).await;

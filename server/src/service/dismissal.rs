@@ -171,7 +171,8 @@ impl Guarded {
 /// Cancels watches periodically while this member is stalled or isolated, so that their clients
 /// move to another member. Runs until the member is removed or stops.
 pub(crate) async fn dismiss_clients(service: Arc<Service>) {
-    let (node, dismissals) = (&service.node, &service.lifecycle.dismissals);
+    let node = &service.node;
+    let dismissals = &service.lifecycle.dismissals;
     loop {
         node.until(|| node.refuses_requests()).await;
         *dismissals.first.lock() = Some(Instant::now());

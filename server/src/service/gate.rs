@@ -267,19 +267,21 @@ impl Gate {
     ) -> Result<(&Guarded, BorrowedView), WireError> {
         let service = self.admit(request).await?;
         if !serializable && !service.node.decides_alone() {
-            let join = || self.session.as_deref().map(Session::confirm);
-            let confirmed = match self.confirmation.clone().or_else(join) {
-                Some(confirmation) => Some(confirmation.wait().await),
-                None => None,
-            };
-            match confirmed {
-                None | Some(Err(ApiError::NoLeader)) => {
-                    Box::pin(service.newest_view(false)).await?;
-                }
-                Some(confirmed) => confirmed?,
-            }
+            self.confirm(service).await?;
         }
         Ok((service, service.view_for(request, serializable)?))
+    }
+
+    /// Waits until this member has applied every write that was acknowledged before this request.
+    async fn confirm(&self, service: &Guarded) -> Result<(), WireError> {
+        let join = || self.session.as_deref().map(Session::confirm);
+        if let Some(confirmation) = self.confirmation.clone().or_else(join) {
+            let confirmed = confirmation.wait().await;
+            if confirmed != Err(ApiError::NoLeader) {
+                return Ok(confirmed?);
+            }
+        }
+        Box::pin(service.newest_view(false)).await.map(drop)
     }
 
     /// Admits a read that needs no further confirmation, and returns a view for it. Returns `None` if

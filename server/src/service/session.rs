@@ -95,7 +95,8 @@ impl Confirmation {
 
 /// The state that the requests of one connection share.
 pub struct Session {
-    /// The node. A request holds the session instead, because all threads share this reference count.
+    /// The node. Requests reach it through their session, because a clone would write to a reference
+    /// count that all threads share.
     pub service: Arc<Service>,
     /// The account of the memory that the connection holds from the client memory budget.
     pub account: Arc<Account>,

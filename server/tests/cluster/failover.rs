@@ -24,7 +24,7 @@ async fn a_put_that_is_lost_with_a_killed_leader_takes_effect_once() {
     let follower = (leader + 1) % 3;
     let client = cluster.members[follower].client();
     let before = put(&client, "a", "1").await.unwrap();
-    cluster.members[leader].send_signal("STOP");
+    cluster.members[leader].pause();
     let putting = tokio::spawn(async move { put(&client, "a", "2").await });
     // On a slow machine, a new leader may be elected and finish the put before the test sees it
     // pending.
@@ -111,7 +111,7 @@ async fn an_isolated_member_rejects_requests_until_it_reaches_its_peers_again() 
     let (cluster, leader) = upgraded(Cluster::prepare(3, &[])).await;
     let others = [1, 2].map(|step| &cluster.members[(leader + step) % 3]);
     let lonely = &cluster.members[leader];
-    others.iter().for_each(|member| member.send_signal("STOP"));
+    others.iter().for_each(|member| member.pause());
     lonely.wait_for_metric("varve_raft_isolated", 1.0..);
     let (status, body) = lonely.get("/health");
     assert!(status.contains(" 503 "), "{status} {body}");

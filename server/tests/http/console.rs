@@ -192,7 +192,7 @@ fn the_console_works_with_many_open_watches_and_reports_an_unresponsive_node() {
     put(member, "greeting", "hello");
     browser.wait_for("#entries a", "greeting");
 
-    member.send_signal("STOP");
+    member.pause();
     browser.wait_for("body.stale .health", "does not answer");
     member.send_signal("CONT");
     browser.wait_for("body:not(.stale) .health", "Healthy");

@@ -96,7 +96,7 @@ async fn cancelled_and_timed_out_writes_are_not_resent_to_the_next_leader() {
         key: key.into(),
         ..PutRequest::default()
     };
-    cluster.members[leader].send_signal("STOP");
+    cluster.members[leader].pause();
     let canceled = grpc.start("KV/Put", put("canceled"));
     let hasty = grpc.with("grpc-timeout", "200m");
     let mut late = hasty.start("KV/Put", put("late"));
@@ -164,7 +164,7 @@ async fn a_read_that_waits_at_an_isolated_member_is_refused_in_time_for_a_retry(
     let cluster = Cluster::start(2, &[]);
     let grpc = Grpc::to(&cluster.members[0]).await;
     grpc.put("a", "1").await.unwrap();
-    cluster.members[1].send_signal("STOP");
+    cluster.members[1].pause();
     let timed = grpc.with("grpc-timeout", "5S");
     let read = timed.call::<RangeResponse>("KV/Range", everything()).await;
     assert_eq!(read, Err((14, "etcdserver: no leader".to_owned())));
@@ -220,7 +220,7 @@ async fn a_cancelled_or_timed_out_write_does_not_fail_the_writes_batched_with_it
         key: key.into(),
         ..PutRequest::default()
     };
-    cluster.members[1].send_signal("STOP");
+    cluster.members[1].pause();
     let canceled = grpc.start("KV/Put", put("canceled"));
     let mut late = grpc
         .with("grpc-timeout", "50m")
@@ -273,7 +273,7 @@ async fn an_isolated_member_sends_goaway_so_that_clients_retry_their_calls_at_an
     let mut watch = grpc.open("Watch/Watch");
     watch.send(create("a", |_| ()));
     watch.next::<()>().await.unwrap();
-    cluster.members[1].send_signal("STOP");
+    cluster.members[1].pause();
     let member = &cluster.members[0];
     assert_eq!(last_stream(&mut idle).await, 0);
     // Clients resume their watches after this error.

@@ -77,7 +77,7 @@ async fn calls_that_require_a_leader_wait_for_an_election() {
     let [asked, paused] = [1, 2].map(|step| (leader + step) % 3);
     let grpc = Grpc::to(&cluster.members[asked]).await;
     grpc.put("first", "1").await.unwrap();
-    cluster.members[paused].send_signal("STOP");
+    cluster.members[paused].pause();
     cluster.members[leader].kill();
     let member = &cluster.members[asked];
     member.wait_for_metric("etcd_server_has_leader", ..1.0);

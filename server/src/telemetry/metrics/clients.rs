@@ -159,7 +159,8 @@ mod tests {
         let count = || {
             let own = metrics.own();
             own.counters().for_each(|counter| add(counter, 2));
-            (own.histograms()).for_each(|times| times.observe(Duration::from_micros(70), 1));
+            own.histograms()
+                .for_each(|times| times.observe(Duration::from_micros(70), 1));
             drop(Call::stream(&metrics, Method::Watch));
         };
         count();

@@ -71,7 +71,7 @@ async fn a_member_that_has_not_yet_applied_auth_enable_accepts_a_new_token() {
     let [leader, late] = [0, 1].map(|step| &cluster.members[(leader + step) % 3]);
     assert_eq!(use_token(late, "means nothing yet"), 200);
     let mut binary = Raw::connect(late.client_port);
-    late.send_signal("STOP");
+    late.pause();
     let token = enable(leader);
     let requests = [&token, "Basic cm9vdDpwdw=="].map(|login| {
         let request = ("POST", "/v3/kv/range");
