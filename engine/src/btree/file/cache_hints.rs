@@ -48,12 +48,24 @@ impl StateView<'_> {
             );
         }
     }
+
+    /// Prefetches the first bytes of several values. It begins with one line of each, because the
+    /// processor walks the page tables for several addresses only if their instructions are close together.
+    #[inline]
+    pub(crate) fn prefetch_values(&self, places: impl Iterator<Item = Place> + Clone) {
+        let start = self.hint_address(PageNumber(0));
+        for place in places.clone() {
+            if let Place::Segment(position) = place {
+                prefetch(start.wrapping_add(position.offset() as usize), 1);
+            }
+        }
+        places.for_each(|place| self.prefetch_value(place));
+    }
 }
 
-/// Prefetches the start of each cell in a range of slots, before a scan visits them. Cells lie
-/// in the page in any order.
+/// Prefetches the start of the cell of each slot. Cells lie in the page in any order.
 #[inline]
-pub(crate) fn prefetch_cells(page: &TreePage, slots: Range<usize>) {
+pub(crate) fn prefetch_cells(page: &TreePage, slots: impl Iterator<Item = usize>) {
     let start = std::ptr::from_ref(page).cast::<u8>();
     for index in slots {
         prefetch(start.wrapping_add(page.cell_offset(index)), CELL_LINES);

@@ -1,12 +1,14 @@
 //! Reading one key, and scanning ranges in both directions.
 
+mod ahead;
 mod keys;
 mod path;
 pub(super) mod sums;
 
 use std::ops::{Bound, ControlFlow};
 
-use super::file::{PAGE_LINES, SLOT_LINES, StateView, prefetch_cells};
+use self::ahead::Ahead;
+use super::file::{SLOT_LINES, StateView};
 use super::page::{Extent, LeafEntry, MAX_DEPTH, PageNumber, Place, Root, TreePage, Value};
 use crate::backend::{Bounds, Direction, KeySpan, PeekVisitor, Result, Visitor, is_empty};
 use crate::tuning::RUN_LOOK_PAGES;
@@ -77,10 +79,6 @@ const READ_AHEAD_LEAVES: usize = 64;
 /// Bytes of values that a scan visits between two checks whether the next value is in the page cache. After
 /// a recent miss it reads ahead regardless.
 const LOOK_BYTES: usize = 64 << 10;
-/// Maximum number of values that a scan prefetches into the CPU cache ahead of its position.
-const VALUES_AHEAD: usize = 8;
-/// Number of entries after which a scan prefetches its next leaf into the CPU cache.
-const LONG_SCAN_ENTRIES: usize = 4;
 
 impl<'v> LeafWalk<'v> {
     fn new(view: StateView<'v>, direction: Direction, is_whole: bool) -> Self {
@@ -277,10 +275,7 @@ fn walk<'v>(
         let has_start = std::mem::replace(start, Bound::Unbounded) != Bound::Unbounded;
         let starts_at_edge = has_start && is_at_edge;
         walk.verify_leaf(root, page, starts_at_edge || range.is_empty())?;
-        prefetch_cells(page, range.clone());
         let next = walk.siblings().next().filter(|_| !ends);
-        // Each entry prefetches a part of the next leaf, because all lines at once would stall the scan.
-        let lines = PAGE_LINES.div_ceil(range.len().max(1));
         key.clear();
         key.extend_from_slice(page.prefix());
         let prefix = key.len();
@@ -289,19 +284,16 @@ fn walk<'v>(
             Direction::Backward => range.end - 1 - step,
         };
         let place = |step| read_place(page.value(slot(step)), is_whole);
-        let mut prefetched = 0;
+        let mut ahead = Ahead::new(view, page, range.len(), visited);
         let mut fetched = 0;
         for step in 0..range.len() {
+            ahead.cells(step, slot);
             // Many scans want only their first entry, and many only what the leaves hold.
             if reads_outside {
-                let ahead = range.len().min(step + 1 + VALUES_AHEAD);
-                (prefetched.max(step)..ahead)
-                    .filter_map(place)
-                    .for_each(|it| view.prefetch_value(it));
-                prefetched = ahead;
+                ahead.values(step, place);
             }
-            if let Some(next) = next.filter(|_| visited >= LONG_SCAN_ENTRIES) {
-                view.prefetch_lines(next, step * lines..(step + 1) * lines);
+            if let Some(next) = next {
+                ahead.next_leaf(step, next);
             }
             visited += 1;
             if step >= fetched && view.misses().are_recent() {

@@ -324,6 +324,7 @@ impl Step<'_, '_> {
         if view.lacks(first.pages()) || self.pages.is_cold() {
             view.fetch_segments(moving.iter().map(|(_, long)| long.place));
         }
+        view.prefetch_values(moving.iter().map(|(_, long)| long.place));
         let mut copy = Vec::new();
         for (slot, old) in moving {
             if let Some(new) = self.pages.move_value(&old, self.pass.cut(), &mut copy)? {
@@ -355,7 +356,6 @@ impl Step<'_, '_> {
             if !moving.is_empty() && (self.budget.reads == 0 || self.budget.writes == 0) {
                 return Ok((moving, Visited::Until(joined(page.key_parts(slot)))));
             }
-            view.prefetch_value(place);
             self.budget.read(bytes_to_read(self.pass, place));
             self.budget.write(place.len() as u64);
             key.truncate(page.prefix_len());
