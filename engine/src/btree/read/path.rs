@@ -5,40 +5,31 @@ use crate::btree::file::{SLOT_LINES, StateView};
 use crate::btree::page::{LeafEntry, MAX_DEPTH, PageNumber, PathStep, TreePage};
 
 /// The pages from the root (first) to a leaf (last).
-#[derive(Debug, Clone)]
+///
+/// The steps are on the heap, because each batch has a path for each tree, and uses few of them.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Path {
-    steps: [PathStep; MAX_DEPTH],
-    depth: usize,
-}
-
-impl Default for Path {
-    fn default() -> Self {
-        Self {
-            steps: [PathStep::default(); MAX_DEPTH],
-            depth: 0,
-        }
-    }
+    steps: Vec<PathStep>,
 }
 
 impl Path {
     pub(crate) fn steps(&self) -> &[PathStep] {
-        &self.steps[..self.depth]
+        &self.steps
     }
 
     pub(crate) fn steps_mut(&mut self) -> &mut [PathStep] {
-        &mut self.steps[..self.depth]
+        &mut self.steps
     }
 
     pub(crate) fn leaf(&self) -> PathStep {
-        self.steps[self.depth.saturating_sub(1)]
+        self.steps.last().copied().unwrap_or_default()
     }
 
     fn push(&mut self, view: StateView<'_>, page: PageNumber, index: usize) -> Result<()> {
-        let Some(step) = self.steps.get_mut(self.depth) else {
+        if self.steps.len() == MAX_DEPTH {
             return Err(view.too_deep(page));
-        };
-        *step = PathStep { page, index };
-        self.depth += 1;
+        }
+        self.steps.push(PathStep { page, index });
         Ok(())
     }
 
@@ -49,7 +40,7 @@ impl Path {
         root: PageNumber,
         key: &[u8],
     ) -> Result<bool> {
-        self.depth = 0;
+        self.steps.clear();
         let mut number = root;
         let mut page = view.page(root)?;
         loop {
@@ -68,7 +59,7 @@ impl Path {
 
     /// Whether the leaf is the last of the tree.
     pub(crate) fn is_rightmost(&self, view: StateView<'_>) -> Result<bool> {
-        for step in &self.steps[..self.depth.saturating_sub(1)] {
+        for step in &self.steps[..self.steps.len().saturating_sub(1)] {
             if step.index + 1 != view.page(step.page)?.count() {
                 return Ok(false);
             }
