@@ -169,7 +169,7 @@ impl<S: Deref<Target: Read>> Entries<S> {
         Ok(entry.map(|(key, value)| (&key[self.prefix_bytes..], value)))
     }
 
-    fn copy_next(&mut self, direction: Direction) -> Option<Result<OwnedEntry>> {
+    pub(super) fn copy_next(&mut self, direction: Direction) -> Option<Result<OwnedEntry>> {
         let entry = self.step(direction).transpose()?;
         Some(entry.map(|(key, value)| (key.to_vec(), value.to_vec())))
     }

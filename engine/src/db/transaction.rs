@@ -35,8 +35,9 @@ use super::kv::Kv;
 use super::table::{OwnedEntry, Prefix};
 use super::turn::Turn;
 use crate::backend::{self, BackendError, Bounds, Direction, Read, Sums, TreeId, Visitor};
-use crate::layered::LayeredBatch;
+use crate::layered::{LayeredBatch, LayeredStore};
 use crate::mutations::{Mutation, is_on};
+use crate::threads;
 
 /// The one write transaction of a [`Kv`]: see [`Kv::begin_write`]. Dropping it undoes its changes.
 #[must_use = "the changes are lost without `commit`"]
@@ -51,6 +52,8 @@ pub struct Transaction<'k> {
     /// The number of calls of [`Table::retain`] that have begun and not succeeded. The predicate of one call
     /// may start another.
     unfinished: Cell<usize>,
+    /// The number of changes through all tables.
+    changes: Cell<u64>,
     /// The number of damaged places that were known when the transaction began.
     damaged_places: u64,
     /// The transaction's exclusive right to write. The last field, because it must be released last.
@@ -72,6 +75,7 @@ impl<'k> Transaction<'k> {
             record: RefCell::new(Ok(WriteBatch::new())),
             has_failed: Cell::new(false),
             unfinished: Cell::new(0),
+            changes: Cell::new(0),
             _turn: turn,
         })
     }
@@ -88,6 +92,8 @@ impl<'k> Transaction<'k> {
             record: &self.record,
             has_failed: &self.has_failed,
             unfinished: &self.unfinished,
+            changes: &self.changes,
+            pops: None,
         })
     }
 
@@ -204,11 +210,33 @@ fn commit_by_checkpoint(kv: &Kv, batch: LayeredBatch<'_>) -> Result<()> {
         gate.assert_all_logged();
         // A failed checkpoint stops the store, because no write may build on changes that a crash would
         // undo.
-        let checkpoint = gate.checkpoint();
+        let checkpoint = beside_garbage_collection(gate.backend(), || gate.checkpoint());
         checkpoint.inspect_err(|error| gate.stop(&error.to_string()))?;
     }
     kv.before_commit.store(None);
     Ok(published?)
+}
+
+/// Runs `checkpoint`, which mostly waits for the disk. Meanwhile another thread does the garbage collection
+/// that a large transaction has made due, and for which the next write would otherwise wait.
+fn beside_garbage_collection<T>(backend: &LayeredStore, checkpoint: impl FnOnce() -> T) -> T {
+    let backend = backend.clone();
+    // The engine collects at the start of a batch, in proportion to the bytes of the batches before it.
+    let collect = move || {
+        let moved = || backend.value_stats().moved_bytes;
+        let mut before = moved();
+        while backend.begin().is_ok() && moved() > before {
+            before = moved();
+        }
+    };
+    let collector = threads::Builder::new()
+        .name("collect".to_owned())
+        .spawn(collect);
+    let result = checkpoint();
+    if let Ok(Err(panic)) = collector.map(threads::JoinHandle::join) {
+        std::panic::resume_unwind(panic);
+    }
+    result
 }
 
 /// A change of a batch, which returns the number of entries that it has removed.
@@ -257,6 +285,15 @@ pub struct Table<'t> {
     record: &'t RefCell<Result<WriteBatch>>,
     has_failed: &'t Cell<bool>,
     unfinished: &'t Cell<usize>,
+    changes: &'t Cell<u64>,
+    pops: Option<Pops<'t>>,
+}
+
+/// A run of pops that no other change has interrupted. From its second pop on, it reads ahead.
+struct Pops<'t> {
+    /// The transaction's number of changes after the last pop.
+    changes: u64,
+    rest: Option<Entries<&'t dyn Read>>,
 }
 
 debug!(Table<'_>);
@@ -373,7 +410,7 @@ impl Table<'_> {
     /// # Errors
     /// Returns the errors of [`Table::delete`].
     pub fn pop_first(&mut self) -> Result<Option<OwnedEntry>> {
-        self.first()?.map(|entry| self.take(entry)).transpose()
+        self.pop(Direction::Forward)
     }
 
     /// Removes the entry with the highest key, and returns it.
@@ -381,7 +418,7 @@ impl Table<'_> {
     /// # Errors
     /// Returns the errors of [`Table::delete`].
     pub fn pop_last(&mut self) -> Result<Option<OwnedEntry>> {
-        self.last()?.map(|entry| self.take(entry)).transpose()
+        self.pop(Direction::Backward)
     }
 
     /// Calls `keep` with each key and value in order, and removes the entries for which it returns false.
@@ -415,12 +452,31 @@ impl Table<'_> {
     }
 
     fn change(&self, change: &Change<'_>) -> Result<u64> {
+        self.changes.update(|count| count + 1);
         let changed = self.batch.change(change);
         Ok(changed.inspect_err(|_| self.has_failed.set(true))?)
     }
 
-    fn take(&mut self, entry: OwnedEntry) -> Result<OwnedEntry> {
-        self.delete(&entry.0)?;
+    fn pop(&mut self, direction: Direction) -> Result<Option<OwnedEntry>> {
+        let all = || self.prefix.all();
+        let run = self
+            .pops
+            .take()
+            .filter(|it| it.changes == self.changes.get());
+        let mut rest = run.map(|it| it.rest.unwrap_or_else(|| all().entries(self.batch)));
+        let entry = match rest.as_mut().and_then(|it| it.copy_next(direction)) {
+            Some(Ok(entry)) => Some(entry),
+            // An error may concern only a later entry.
+            _ => {
+                rest = None;
+                all().outermost(self.batch, direction)?
+            }
+        };
+        if let Some((key, _)) = &entry {
+            self.delete(key)?;
+            let changes = self.changes.get();
+            self.pops = Some(Pops { changes, rest });
+        }
         Ok(entry)
     }
 

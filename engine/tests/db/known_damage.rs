@@ -209,6 +209,26 @@ fn a_power_loss_keeps_the_finding_of_a_check_and_the_values_written_after_it() {
 }
 
 #[test]
+fn pops_return_each_entry_before_a_damaged_one() {
+    let disk = SimDisk::new();
+    let kv = crate::kv_on(&disk).unwrap();
+    for number in 0..5 {
+        kv.put([number], object(number)).unwrap();
+    }
+    kv.put([5], MARKER).unwrap();
+    kv.checkpoint().unwrap();
+    disk.corrupt(&tree(), find(&disk, &MARKER) + 100, 1)
+        .unwrap();
+    let transaction = kv.begin_write().unwrap();
+    let mut table = transaction.open_table("").unwrap();
+    for number in 0..5 {
+        let entry = (vec![number], object(number));
+        assert_eq!(table.pop_first().unwrap(), Some(entry));
+    }
+    table.pop_first().unwrap_err();
+}
+
+#[test]
 fn a_large_transaction_fails_if_damage_was_found_while_it_was_open() {
     let disk = SimDisk::new();
     let kv = crate::kv_on(&disk).unwrap();

@@ -348,6 +348,61 @@ fn ranges_and_prefixes_select_the_same_keys_in_every_table() {
 }
 
 #[test]
+fn a_run_of_pops_sees_the_changes_through_each_handle() {
+    let random = &mut Random::new(1);
+    let kv = kv_on(&SimDisk::new()).unwrap();
+    let transaction = kv.begin_write().unwrap();
+    let mut handles = [(); 2].map(|()| transaction.open_table("a").unwrap());
+    let mut model = Model::new();
+    let key = |random: &mut Random| (random.below(300) as u16).to_be_bytes().to_vec();
+    for round in 0..3000_u32 {
+        let table = &mut handles[random.below(2)];
+        match random.below(4) {
+            0 => {
+                for _ in 0..random.below(80) {
+                    let key = key(random);
+                    table.put(&key, round.to_be_bytes()).unwrap();
+                    model.insert(key, round.to_be_bytes().to_vec());
+                }
+            }
+            1 => {
+                let key = key(random);
+                assert_eq!(table.delete(&key).unwrap(), model.remove(&key).is_some());
+            }
+            _ => {
+                for _ in 0..random.below(25) {
+                    match random.below(2) {
+                        0 => assert_eq!(table.pop_first().unwrap(), model.pop_first()),
+                        _ => assert_eq!(table.pop_last().unwrap(), model.pop_last()),
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_large_transaction_leaves_none_of_its_garbage_collection_to_the_next_write() {
+    let kv = kv_on(&SimDisk::new()).unwrap();
+    let random = &mut Random::new(1);
+    let value = Vec::from_iter((0..1000).map(|_| random.below(256) as u8));
+    let put = |numbers: std::ops::Range<u32>| {
+        let transaction = kv.begin_write().unwrap();
+        let mut table = transaction.open_table("").unwrap();
+        numbers.for_each(|number| table.put(number.to_be_bytes(), &value).unwrap());
+        transaction.commit().unwrap();
+    };
+    put(0..20_000);
+    let transaction = kv.begin_write().unwrap();
+    let mut table = transaction.open_table("").unwrap();
+    table.retain(|key, _| key[3] % 2 == 0).unwrap();
+    transaction.commit().unwrap();
+    put(20_000..26_000);
+    assert!(kv.value_stats().moved_bytes > 1 << 20);
+    kv.check().unwrap();
+}
+
+#[test]
 fn len_first_last_pop_and_retain_agree_with_a_model_in_each_table() {
     let kv = kv_on(&SimDisk::new()).unwrap();
     let entry = |number: u32| (number.to_be_bytes().to_vec(), vec![7; number as usize * 9]);
