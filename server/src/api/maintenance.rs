@@ -70,6 +70,17 @@ pub async fn move_leader(gate: &Gate, to: MoveLeaderRequest) -> Answer<EmptyResp
     reply(moved.await, |_, _| EmptyResponse::default())
 }
 
+/// Like [`move_leader`], but a follower forwards the request. The web console reaches only one member.
+pub(crate) async fn move_leader_from_any_member(
+    gate: &Gate,
+    to: MoveLeaderRequest,
+) -> Answer<EmptyResponse> {
+    let request = Request::MoveLeader(protocol::MemberIdRequest { id: to.target_id });
+    let service = gate.admit(&request).await?;
+    let moved = service.move_leader_or_forward(to.target_id).await;
+    reply(moved, EmptyResponse::new)
+}
+
 /// Answers as etcd does in a cluster that cannot be downgraded, because etcd's versions do not
 /// apply to Varve.
 pub async fn downgrade(gate: &Gate, downgrade: DowngradeRequest) -> Answer<EmptyResponse> {

@@ -85,6 +85,7 @@ macro_rules! methods {
             "varve/space" space
             "varve/history" history
             "varve/load" load
+            "varve/move-leader" move_leader_from_any_member
         }
     };
 }

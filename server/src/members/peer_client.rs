@@ -6,6 +6,7 @@ use hyper::{Method, Response};
 use varve_etcd_api::json;
 use varve_etcd_api::own::MemberLoad;
 use varve_raft::{Joining, Member, Membership};
+use varve_types::ApiError;
 
 pub(crate) use super::peer_http::FOLLOWS_HEADER;
 use super::peer_http::{ExchangeError, exchange};
@@ -298,6 +299,25 @@ async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<String, AskError>
         200 => Ok(answer.into_body()),
         status => Err(AskError::Status(status)),
     }
+}
+
+/// Asks the leader, which has these URLs, to hand leadership to member `to`. Fails with the leader's
+/// refusal, or with a timeout if no URL answers.
+pub(crate) async fn move_leader(dialer: &Dialer, urls: &[String], to: u64) -> Result<(), ApiError> {
+    let path = format!("/members/leader?{to:x}");
+    for url in urls {
+        let asked = exchange(dialer, url, Method::POST, &path, "", MEMBER_CHANGE_TIMEOUT);
+        let Ok(Some(answer)) = asked.await else {
+            continue;
+        };
+        if answer.status().is_success() {
+            return Ok(());
+        }
+        // A leader of release 0.5.0 lacks the path, so its answer has no error number.
+        let refusal = answer.body().parse().ok().and_then(ApiError::from_number);
+        return Err(refusal.unwrap_or(ApiError::NotLeader));
+    }
+    Err(ApiError::TimeoutConnectionLost)
 }
 
 /// Asks the cluster for a change of its members. Returns the new membership.

@@ -10,12 +10,19 @@ use varve_raft::{Change, Membership, identity, parse_urls, wall_clock};
 use varve_types::ApiError;
 
 use super::{Answer, Guarded, Service, ask};
+use crate::members::peer_client;
 use crate::telemetry::audit::Origin;
 
 impl Service {
     /// Returns the members as of the last applied entry.
     pub fn members(&self) -> MemberListResponse {
         listed(&self.node.members())
+    }
+
+    /// Makes another member the leader.
+    pub(crate) async fn move_leader(&self, to: u64) -> Answer<Empty> {
+        ask(|responder| self.node.move_leader(to, responder)).await?;
+        Ok((self.own_header(), Empty))
     }
 
     /// Changes the membership on behalf of another node, or on this member's own initiative. The
@@ -92,9 +99,15 @@ impl Guarded {
         Ok((self.own_header(), listed(&*members?)))
     }
 
-    /// Makes another member the leader.
-    pub(crate) async fn move_leader(&self, to: u64) -> Answer<Empty> {
-        ask(|responder| self.node.move_leader(to, responder)).await?;
+    /// Makes a member the leader. A follower forwards the request to the present leader.
+    pub(crate) async fn move_leader_or_forward(&self, to: u64) -> Answer<Empty> {
+        let leader = self.node.status().leader;
+        if leader == self.identity.member_id {
+            return self.move_leader(to).await;
+        }
+        let members = self.node.members();
+        let leader = members.get(leader).ok_or(ApiError::NoLeader)?;
+        peer_client::move_leader(&self.cluster.dialer, &leader.peer_urls, to).await?;
         Ok((self.own_header(), Empty))
     }
 }

@@ -1,10 +1,11 @@
-//! `/members` on the peer port: lists the members for another node, and handles the request to
-//! retire this member.
+//! `/members` on the peer port: lists the members for another node, and handles the requests to
+//! retire this member and to move the leader.
 
 use std::time::Instant;
 
 use hyper::{Method, Request, StatusCode};
 use varve_raft::Membership;
+use varve_types::ApiError;
 
 use super::body::Incoming;
 use super::health;
@@ -54,6 +55,28 @@ pub(super) fn retire(service: &Service, request: &Request<Incoming>) -> Reply {
         );
     }
     ok(PLAIN, "ok\n")
+}
+
+/// Hands leadership to the member whose id is the query. The follower that forwards the request has
+/// checked its client's permission. The body of a refusal is the number of its [`ApiError`].
+pub(super) async fn move_leader(service: &Service, request: &Request<Incoming>) -> Reply {
+    let members = service.node.members();
+    if !members.members().any(|it| is_from(service, request, it.id)) {
+        let why = "the certificate names no host of a member's peer URLs\n";
+        return reply(StatusCode::FORBIDDEN, PLAIN, why);
+    }
+    let query = request.uri().query().unwrap_or("");
+    let Ok(to) = u64::from_str_radix(query, 16) else {
+        let why = "the query is not a member id\n";
+        return reply(StatusCode::BAD_REQUEST, PLAIN, why);
+    };
+    match service.move_leader(to).await {
+        Ok(_) => ok(PLAIN, "ok\n"),
+        Err(error) => {
+            let error = error.api().unwrap_or(ApiError::NotLeader);
+            reply(StatusCode::CONFLICT, PLAIN, error.number().to_string())
+        }
+    }
 }
 
 /// Returns whether a request on the peer port comes from the member `id`. Without client

@@ -254,6 +254,7 @@ async fn route_peer(service: &Service, request: Request<Incoming>, peer: &Peer) 
         (&Method::POST, "/members/replace") => replace::replace(service, request, peer).await,
         (&Method::POST, "/members/join") => join::join(service, request, peer).await,
         (&Method::POST | &Method::DELETE, "/members/retire") => members::retire(service, &request),
+        (&Method::POST, "/members/leader") => members::move_leader(service, &request).await,
         (&Method::GET, "/members") => members(service, &request).await,
         (&Method::GET, "/load") => ok(JSON, json::to_vec(&own_load(service), Style::Gateway)),
         (&Method::GET, "/tokens") => ok(PLAIN, service.login.uses()),

@@ -1,4 +1,4 @@
-//! The requests that etcd does not have: space, history and load.
+//! The requests that etcd does not have: space, history, load, and moving the leader from any member.
 
 use serde_json::Value;
 
@@ -138,8 +138,26 @@ fn any_member_reports_the_load_of_all_members() {
     });
 }
 
+#[tokio::test]
+async fn any_member_moves_the_leader_or_reports_the_leaders_refusal() {
+    let cluster = Cluster::start(3, &[]);
+    let first = cluster.leader().await;
+    let second = (first + 1) % 3;
+    let asked = &cluster.members[second];
+    let (status, refusal) = post(asked, "varve/move-leader", r#"{"targetID":1}"#);
+    assert_eq!(status, 400, "{refusal}");
+    assert!(refusal.contains("bad leader transferee"), "{refusal}");
+    // The asked member is a follower in the first round, and the leader in the second.
+    for next in [second, first] {
+        let status = ask(&cluster.members[next], "maintenance/status", "");
+        let target = format!(r#"{{"targetID":{}}}"#, status["header"]["member_id"]);
+        ask(asked, "varve/move-leader", &target);
+        assert_eq!(cluster.leader().await, next);
+    }
+}
+
 #[test]
-fn the_load_key_history_and_space_usage_endpoints_check_permissions() {
+fn varves_own_requests_check_permissions() {
     let cluster = Cluster::start(1, &["--bcrypt-cost", "4"]);
     let member = &cluster.members[0];
     super::users::enable(member);
@@ -150,6 +168,7 @@ fn the_load_key_history_and_space_usage_endpoints_check_permissions() {
         ("varve/history", r#"{"key":'a'}"#, 200),
         ("varve/history", r#"{"key":'b'}"#, 403),
         ("varve/space", r#"{"prefix":'a'}"#, 403),
+        ("varve/move-leader", r#"{"targetID":1}"#, 403),
     ] {
         assert_eq!(post_as(member, &joe, path, body).0, status, "{path} {body}");
         assert_eq!(post(member, path, body).0, 400, "{path} without a login");
