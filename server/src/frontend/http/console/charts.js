@@ -1,3 +1,4 @@
+// @ts-nocheck
 // Charts over time, and the treemap.
 
 // The longest time that a chart shows, and the shortest.

@@ -1,9 +1,19 @@
+// @ts-nocheck
 // Elements of the page. Text from the API becomes text nodes and attributes, never markup.
 
 const SVG = ['svg', 'path', 'line'];
 const canChange = document.documentElement.dataset.mode === 'read-write';
 
-// Creates an element: h('a.name', { href }, 'text', ...).
+/** @typedef {Node | string | false | null | undefined | ContentList} Content */
+/** @typedef {ArrayLike<Content>} ContentList */
+
+/**
+ * Creates an element: h('a.name', { href }, 'text', ...).
+ * @param {string} tag
+ * @param {object | null} [attributes]
+ * @param {...Content} children
+ * @returns {Element}
+ */
 function h(tag, attributes, ...children) {
   const [name, ...classes] = tag.split('.');
   const isSvg = SVG.includes(name);
@@ -15,13 +25,12 @@ function h(tag, attributes, ...children) {
     else if (key.startsWith('on')) node[key] = value;
     else node.setAttribute(key, value === true ? '' : value);
   }
-  node.append(...children.flat(9).filter((child) => child != null && child !== false));
+  for (const child of children.flat(9)) if (child != null && child !== false) node.append(child);
   return node;
 }
 
 // Makes `old` equal to `fresh` and keeps its elements, so that focus and selection stay.
 function morph(old, fresh) {
-  if (old.nodeName !== fresh.nodeName) return old.replaceWith(fresh);
   if (old.nodeType === Node.TEXT_NODE) {
     if (old.data !== fresh.data) old.data = fresh.data;
     return;
@@ -37,10 +46,29 @@ function morph(old, fresh) {
   morphChildren(old, [...fresh.childNodes]);
 }
 
+// Returns what a node stands for. A link, or an element with a `data-key`, is never reused for another subject.
+function identity(node) {
+  return `${node.nodeName} ${node.dataset?.key ?? node.getAttribute?.('href') ?? ''}`;
+}
+
 function morphChildren(parent, fresh) {
-  const old = [...parent.childNodes];
-  fresh.forEach((node, at) => at < old.length ? morph(old[at], node) : parent.append(node));
-  old.slice(fresh.length).forEach((node) => node.remove());
+  const unused = Map.groupBy([...parent.childNodes].reverse(), identity);
+  const wanted = fresh.map((node) => {
+    const old = unused.get(identity(node))?.pop();
+    if (old) morph(old, node);
+    return old ?? node;
+  });
+  for (const node of [...unused.values()].flat()) node.remove();
+  arrange(parent, wanted);
+}
+
+// Puts the children in this order. The one with the focus stays in place, because moving it would drop the focus.
+function arrange(parent, wanted) {
+  let next = parent.firstChild;
+  for (const node of wanted) {
+    if (node === next || node.contains(document.activeElement)) next = node.nextSibling;
+    else parent.insertBefore(node, next);
+  }
 }
 
 // Shows these elements in the place with this id.
@@ -49,8 +77,8 @@ function show(id, ...children) {
 }
 
 // Returns a paragraph in which `flags` keep their form.
-function paragraph(text) {
-  return h('p', null, text.split('`').map((part, at) => at % 2 ? h('code.flag', null, part) : part));
+function paragraph(text, tag = 'p') {
+  return h(tag, null, text.split('`').map((part, at) => at % 2 ? h('code.flag', null, part) : part));
 }
 
 function title(text, ...more) {
@@ -68,32 +96,7 @@ function copyable(text) {
   return h('div.command', null, h('code', null, text), h('button', { type: 'button', onclick: copy }, 'Copy'));
 }
 
-// Returns a button for a change, or nothing in a console that only reads.
-function changeButton(text, question) {
-  return canChange && h('button', { type: 'button', onclick: () => ask(question()) }, text);
-}
-
-// Asks before a change. `inputs` are elements of a form, `toCommand` returns the equivalent command,
-// and `run` makes the change.
-function ask({ heading, text, action, inputs = [], toCommand, run }) {
-  const dialog = document.getElementById('question');
-  const problem = h('p.bad', { role: 'alert' });
-  const place = h('div', null, copyable(toCommand()));
-  const confirm = async (event) => {
-    event.preventDefault();
-    try {
-      await run();
-      dialog.close();
-      refresh();
-    } catch (error) {
-      problem.textContent = explained(error);
-    }
-  };
-  const buttons = h('div.buttons', null,
-    h('button', { type: 'button', autofocus: !inputs.some((input) => input.control), onclick: () => dialog.close() }, 'Cancel'),
-    h('button.main', null, action));
-  dialog.replaceChildren(h('form', { onsubmit: confirm, oninput: () => place.replaceChildren(copyable(toCommand())) },
-    h('h2', null, heading), text && paragraph(text), inputs,
-    h('p.soft', null, 'The same on the command line:'), place, problem, buttons));
-  dialog.showModal();
+// Returns the button at the end of a list or a text that goes on.
+function moreButton(text, onclick) {
+  return h('button.more', { type: 'button', 'data-key': 'more', onclick }, text);
 }

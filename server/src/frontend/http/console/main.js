@@ -1,63 +1,69 @@
 // The order in which everything is shown and renewed.
 
-// Shows what the address names: #prefix=... or #key=...
+/** Shows the place that the address names. */
 function visit() {
-  const [kind, text = ''] = location.hash.slice(1).split('=');
-  const bytes = decodeURIComponent(text);
-  if (kind === 'key') return openKey(bytes);
-  document.getElementById('drawer').close();
-  listed = LISTED;
-  place.prefix = bytes;
-  return loadKeys();
-}
-
-// Opens the key with this name, or else its prefix.
-async function search(event) {
-  event.preventDefault();
-  const key = bytesOf(event.target.elements.key.value, true);
-  const { count } = key ? await call('kv/range', { key: btoa(key), count_only: true }).catch(() => ({})) : {};
-  location.hash = count ? toKey(key) : toPrefix(key);
-}
-
-function showFailure(error) {
-  show('summary', h('span.health.bad', null, explained(error)));
-  document.body.classList.add('stale');
-}
-
-// Repeats a step forever, with a pause after each.
-async function repeat(step, ms) {
-  for (;;) {
-    await step().catch(showFailure);
-    await pause(ms);
+  if (isLoggedOut) return;
+  const { prefix, key, rev } = address();
+  if (prefix !== feed?.prefix) {
+    enterPrefix(prefix);
+    follow(prefix);
+    // The links of leases name the prefix too.
+    reloadLeases();
   }
+  if (key) openKey(key, rev);
+  else closeKey();
 }
+
+const reloadMembers = coalesced(async () => {
+  const isFirst = !load;
+  try {
+    await loadMembers();
+    // Commands name this member's endpoint.
+    if (isFirst) showKey();
+  } catch (error) {
+    show('summary', h('span.health.bad', null, explained(error)));
+    document.body.classList.add('stale');
+  }
+});
 
 function refresh() {
-  loadMembers().catch(showFailure);
-  loadKeys();
-  loadLeases();
+  reloadMembers();
+  reloadKeys();
+  reloadLeases();
+  opened?.reload();
 }
 
-document.getElementById('search').onsubmit = search;
-document.querySelector('#login form').onsubmit = logIn;
-document.getElementById('login').oncancel = (event) => event.preventDefault();
-// Browsers close a dialog at the second Escape in any case.
-document.getElementById('login').onclose = () => awaited && askForLogin();
-document.getElementById('drawer').onclose = () => {
-  closeKey();
-  if (location.hash.startsWith('#key=')) location.hash = toPrefix(place.prefix);
-};
-document.getElementById('drawer').onclick = (event) => {
-  if (event.target === event.currentTarget) event.target.close();
-};
-window.onhashchange = visit;
-new ResizeObserver(showMap).observe(document.getElementById('map'));
+/** Fills the empty page, and keeps it current until the session ends. */
+function start() {
+  // Without a leader, the first answer about leases takes seconds.
+  show('leases', title('Leases'), h('p.soft', null, 'Waiting for the leader…'));
+  repeat(reloadMembers, 1000 - COALESCE_MS);
+  visit();
+  repeat(reloadLeases, 5000);
+  repeat(reloadKeys, 5000);
+}
 
-// Without a leader, the first answer about leases takes seconds.
-show('leases', title('Leases'), h('p.soft', null, 'Waiting for the leader…'));
-repeat(loadMembers, 1000);
-repeat(loadLeases, 5000);
-repeat(loadKeys, 5000);
-setInterval(showChanges, 500);
-if (location.hash.startsWith('#key=')) visit();
-else place.prefix = decodeURIComponent(location.hash.split('=')[1] ?? '');
+/** @type {EventTarget | null} */
+let clicked = null;
+
+/**
+ * Drops the second click of a double click if the first has put another control under the pointer.
+ * @param {MouseEvent} event
+ */
+function dropStrayClick(event) {
+  if (event.detail <= 1) clicked = event.target;
+  if (event.target === clicked) return;
+  event.preventDefault();
+  event.stopPropagation();
+}
+
+searchForm.onsubmit = search;
+loginDialog.onsubmit = logIn;
+loginDialog.oncancel = (event) => event.preventDefault();
+// Browsers close a dialog at the second Escape in any case.
+loginDialog.onclose = () => isLoggedOut && !loginDialog.open && loginDialog.showModal();
+window.onhashchange = visit;
+window.addEventListener('click', dropStrayClick, { capture: true });
+new ResizeObserver(showMap).observe(/** @type {Element} */ (document.getElementById('map')));
+
+start();

@@ -4,6 +4,7 @@
 //! - The page is self-contained. Its content security policy forbids browsers to load or run
 //!   anything else.
 //! - Keys and values are untrusted. The scripts insert them as text, never as markup.
+//! - An action applies to the state that the user saw, or it does not happen.
 //! - The page has only the permissions of its user. `--console` only selects the actions that it
 //!   offers.
 
@@ -23,11 +24,27 @@ const STYLE: &str = include_str!("console.css");
 /// The web console's JavaScript: its source files concatenated, so that they share one scope.
 const SCRIPT: &str = concat!(
     include_str!("api.js"),
+    include_str!("errors.js"),
+    include_str!("session.js"),
+    include_str!("timing.js"),
+    include_str!("watch.js"),
+    include_str!("names.js"),
     include_str!("text.js"),
+    include_str!("commands.js"),
+    include_str!("address.js"),
     include_str!("elements.js"),
+    include_str!("question.js"),
     include_str!("charts.js"),
     include_str!("overview.js"),
     include_str!("keys.js"),
+    include_str!("search.js"),
+    include_str!("diff.js"),
+    include_str!("value.js"),
+    include_str!("versions.js"),
+    include_str!("editor.js"),
+    include_str!("drawer.js"),
+    include_str!("changes.js"),
+    include_str!("leases.js"),
     include_str!("main.js"),
 );
 

@@ -1,3 +1,4 @@
+// @ts-nocheck
 // Members, throughput, latency, and problems with their remedies.
 
 const GROUPS = {
@@ -8,12 +9,17 @@ const GROUPS = {
 const NEARLY_FULL = 0.8;
 
 // The newest answer about the load, and the measurements of the last minutes.
+/** @type {any} */
 let load = null;
 const samples = [];
 // The size in etcd's status, which leaves out most of the history that gives way to writes.
 let reportedSize = Infinity;
 
-const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
+erasers.push(() => {
+  load = null;
+  samples.length = 0;
+  for (const id of ['summary', 'problems', 'throughput', 'latency', 'members', 'quota']) show(id);
+});
 
 // Returns the time in microseconds within which this part of the requests was answered.
 function quantile(counts, bounds, part) {
@@ -74,6 +80,11 @@ async function loadMembers() {
   showQuota();
 }
 
+// Returns the member that serves this page, once it is known.
+function ownMember() {
+  return load?.members.find(({ ID }) => ID === load.header.member_id);
+}
+
 function leader() {
   const newest = load.members.reduce((a, b) => Number(a.raftTerm ?? 0) >= Number(b.raftTerm ?? 0) ? a : b);
   return load.members.find(({ ID }) => ID === newest.leader);
@@ -90,8 +101,8 @@ function showSummary() {
     h('span.wide', null, 'Term ', h('b', null, whole(load.header.raft_term))),
     h('span.space'),
     !canChange && h('span.mode', { title: 'Start the nodes with --console read-write to make changes here.' }, 'Read-only'),
-    user && h('span', null, user),
-    user && h('button', { type: 'button', onclick: logOut }, 'Log out'));
+    session.user && h('span', null, session.user),
+    session.user && h('button', { type: 'button', onclick: logOut }, 'Log out'));
 }
 
 function showCharts() {
@@ -125,20 +136,13 @@ function showMembers() {
     const name = h('th', { scope: 'row' }, h('b', null, member.name ?? 'not started'),
       h('span.soft', null, member.clientURLs?.map((url) => url.replace(/^https?:\/\//, '')).join(', ')));
     if (member.unreachable) {
-      return h('tr', null, name, h('td', null, h('span.role.bad', null, 'No answer')),
+      return h('tr', { 'data-key': member.ID }, name, h('td', null, h('span.role.bad', null, 'No answer')),
         h('td.reason', { colspan: columns.length - 2 }, member.unreachable));
     }
     const recent = samples.slice(-60).map((sample) => sample.members[member.ID]);
     const now = recent.at(-1);
     const leads = member.ID === leader()?.ID;
-    const move = () => ({
-      heading: `Make ${member.name} the leader?`,
-      text: 'Writes pause for a few milliseconds.',
-      action: 'Move the leader',
-      toCommand: () => command('move-leader', idOf(member.ID)),
-      run: () => call('maintenance/transfer-leadership', { targetID: member.ID }),
-    });
-    return h('tr', null, name,
+    return h('tr', { 'data-key': member.ID }, name,
       h('td', null, leads ? h('span.role.leads', null, 'Leader') : h('span.role', null, member.isLearner ? 'Learner' : 'Follower')),
       h('td', null, rate(now?.rate ?? 0), '/s'),
       h('td.graph', null, sparkline(recent.map((sample) => sample?.rate ?? 0))),
@@ -149,11 +153,25 @@ function showMembers() {
       h('td', null, whole(member.connections)),
       h('td', null, whole(member.watchers)),
       h('td', null, span(member.uptime_ms / 1000)),
-      canChange && h('td', null, !leads && !member.isLearner && changeButton('Make leader', move)));
+      canChange && h('td', null, !leads && !member.isLearner && changeButton('Make leader', () => leaderMove(member))));
   };
   show('members', title('Members'), h('div.scroll', null, h('table', null,
     h('thead', null, h('tr', null, columns.map((name) => name !== false && h('th', { scope: 'col' }, name)))),
     h('tbody', null, load.members.map(row)))));
+}
+
+function leaderMove(member) {
+  // The command goes to the first of its endpoints that leads.
+  const first = leader() ?? ownMember();
+  const members = [first, ...load.members.filter((other) => other !== first && !other.unreachable)];
+  const endpoints = members.flatMap((other) => other === ownMember() ? ownEndpoints() : other?.clientURLs ?? []);
+  return {
+    heading: `Make ${member.name} the leader?`,
+    text: 'Writes pause for a few milliseconds.',
+    action: 'Move the leader',
+    toCommand: () => commandAt(endpoints, 'move-leader', idOf(member.ID)),
+    run: () => call('varve/move-leader', { targetID: member.ID }, CHANGE_PATIENCE_MS),
+  };
 }
 
 // Returns the part of the quota that is used, or 0 without a quota.
@@ -175,7 +193,7 @@ function compaction() {
     text: `Versions of keys that were replaced or deleted before revision ${whole(revision)} are removed for good. Current keys stay.`,
     action: 'Compact',
     toCommand: () => command('compaction', revision),
-    run: () => call('kv/compaction', { revision }),
+    run: () => call('kv/compaction', { revision }, CHANGE_PATIENCE_MS),
   };
 }
 
@@ -233,11 +251,11 @@ const NO_SPACE = 'The alarm NOSPACE is active, so writes are refused';
 function remedy(error, members) {
   const [, id, alarm] = error.match(/^memberID:(\d+) alarm:(\w+)/) ?? [];
   const disarm = {
-    heading: 'Disarm the alarm?',
-    text: 'It comes back if its cause remains.',
+    heading: `Disarm the alarm ${alarm}?`,
+    text: 'It comes back if its cause remains. The command also disarms any other alarm.',
     action: 'Disarm',
     toCommand: () => command('alarm', 'disarm'),
-    run: () => call('maintenance/alarm', { action: 'DEACTIVATE', memberID: id, alarm }),
+    run: () => call('maintenance/alarm', { action: 'DEACTIVATE', memberID: id, alarm }, CHANGE_PATIENCE_MS),
   };
   if (alarm === 'NOSPACE') {
     return {
@@ -268,6 +286,6 @@ function remedy(error, members) {
 
 function showProblems() {
   show('problems', problems().map(({ heading, text, commands, buttons, lastResort }) =>
-    h('div.problem', null, h('div', null, h('h3', null, heading), paragraph(text), buttons),
+    h('div.problem', { 'data-key': heading }, h('div', null, h('h3', null, heading), paragraph(text), buttons),
       h('div', null, commands.map(copyable), lastResort))));
 }
