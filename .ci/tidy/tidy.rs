@@ -100,7 +100,8 @@ fn files(endings: &[&str]) -> Vec<File> {
             let path = format!("{folder}/{name}");
             if entry.file_type().unwrap().is_dir() {
                 let is_hidden = name.starts_with('.') && name != ".ci" && name != ".cargo";
-                if !is_hidden && name != "target" && !name.ends_with(".varve") {
+                let is_built = ["target", "node_modules"].contains(&&*name);
+                if !is_hidden && !is_built && !name.ends_with(".varve") {
                     folders.push(path);
                 }
             } else if endings.iter().any(|ending| name.ends_with(ending))

@@ -1,9 +1,16 @@
-//! The web console, in a real browser if there is one.
+//! The web console. Its browser tests are the files `server/tests/console/*.test.js`.
+
+use std::path::Path;
+use std::process::Command;
+
+use varve_testing::skip;
 
 use crate::common::http::{Answer, begin_with};
-use crate::common::{Cluster, Member, wait_until};
-use crate::http::browser::Browser;
-use crate::http::v3::post;
+use crate::common::{Cluster, Member, NODE, Turn, varvectl};
+
+/// Names under which Chromium may be installed. The environment variable `VARVE_BROWSER` can name
+/// another browser, such as `firefox-esr`.
+const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "chrome"];
 
 /// Asks for `/` with this header.
 fn root(member: &Member, header: &str) -> Answer {
@@ -35,173 +42,45 @@ fn only_browsers_get_the_console_page() {
     assert_eq!(root(&closed.members[0], BROWSER).status, 404);
 }
 
-fn put(member: &Member, key: &str, value: &str) {
-    let (status, reply) = post(
-        member,
-        "kv/put",
-        &format!("{{\"key\":'{key}',\"value\":'{value}'}}"),
-    );
-    assert_eq!(status, 200, "{reply}");
+fn is_installed(program: &str, version_flag: &str) -> bool {
+    Command::new(program).arg(version_flag).output().is_ok()
 }
 
-fn value_of(member: &Member, key: &str) -> String {
-    post(member, "kv/range", &format!("{{\"key\":'{key}'}}")).1
-}
-
-#[test]
-#[ignore = "needs Chromium"]
-fn a_user_can_browse_and_edit_keys_and_see_alarms_in_the_console() {
-    let flags = ["--console", "read-write", "--bcrypt-cost", "4"];
-    let cluster = Cluster::start(1, &flags);
-    let member = &cluster.members[0];
-    let hostile = "/services/<img src=x onerror=alert(1)>";
-    for key in [
-        "/registry/pods/a",
-        "/registry/pods/b",
-        "/services/web",
-        hostile,
-    ] {
-        put(member, key, "{\"port\":80}");
+/// Returns the browser to test with, or else the name of a tool that is missing.
+fn find_tools(tests: &Path) -> Result<String, &'static str> {
+    for program in ["node", "nginx"] {
+        if !is_installed(program, "-v") {
+            return Err(program);
+        }
     }
-    let url = format!("http://{}/", member.endpoint());
-    let Some(mut browser) = Browser::open(&url) else {
-        return;
+    if !tests.join("node_modules/puppeteer-core").exists() {
+        return Err("puppeteer-core (`npm ci` in server/tests/console)");
+    }
+    let installed = || {
+        BROWSERS
+            .into_iter()
+            .find(|it| is_installed(it, "--version"))
     };
-    browser.wait_for(".health", "Healthy");
-    browser.wait_for("#members td", "Leader");
-
-    // Navigate from a directory to a key, whose changes appear immediately.
-    browser.click("#map a", "services/");
-    browser.wait_for("#entries a", "<img src=x");
-    browser.click("#entries a", "web");
-    browser.wait_for("#key pre", "\"port\": 80");
-    put(member, "/services/web", "changed");
-    browser.wait_for("#key pre", "changed");
-    browser.click(".version", "Version 1");
-    browser.wait_for("#key pre", "\"port\": 80");
-
-    // Edit the key. The console shows the equivalent command.
-    browser.click("#key button", "Edit…");
-    browser.click("#question textarea", "");
-    browser.enter(" more");
-    let command = "put --ignore-lease /services/web 'changed more'";
-    browser.wait_for("#question code", command);
-    browser.click("#question button", "Save");
-    browser.wait_for(".version", "Version 3");
-    assert!(value_of(member, "/services/web").contains("\"version\":\"3\""));
-    browser.click("#key button", "Delete…");
-    browser.click("#question button.main", "Delete");
-    browser.wait_for(".version", "Deleted");
-    assert!(!value_of(member, "/services/web").contains("kvs"));
-    browser.press("Escape", 27);
-    browser.wait_for("#changes .change", "delete");
-
-    // The console shows an alarm and its remedy.
-    let alarm = r#"{"action":"ACTIVATE","alarm":"NOSPACE"}"#;
-    assert_eq!(post(member, "maintenance/alarm", alarm).0, 200);
-    browser.wait_for("#problems code", "alarm disarm");
-    browser.click("#problems button", "Disarm…");
-    browser.click("#question button.main", "Disarm");
-    browser.wait_for(".health", "Healthy");
-    assert_eq!(browser.errors, [""; 0]);
+    let named = std::env::var("VARVE_BROWSER").ok();
+    (named.or_else(|| installed().map(str::to_owned))).ok_or("chromium")
 }
 
 #[test]
-#[ignore = "needs Chromium"]
-fn the_console_asks_for_a_login_when_authentication_is_enabled() {
-    let cluster = Cluster::start(1, &["--bcrypt-cost", "4"]);
-    let member = &cluster.members[0];
-    put(member, "secret/key", "1");
-    let url = format!("http://{}/", member.endpoint());
-    let Some(mut browser) = Browser::open(&url) else {
-        return;
+#[ignore = "needs Node.js, nginx and Chromium"]
+fn the_console_passes_its_browser_tests() {
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/console");
+    let browser = match find_tools(&tests) {
+        Ok(browser) => browser,
+        Err(tool) => return skip::missing(tool),
     };
-    browser.wait_for("#entries a", "key");
-    let buttons = "document.body.innerText.match(/(New key|Compact|Make leader|Revoke)…?/)";
-    assert!(browser.evaluate(buttons).is_null(), "it only reads");
-    crate::http::v3::enable_users(member);
-    browser.wait_for("#login", "Password");
-    let behind = "document.querySelector('main').innerText.trim()";
-    assert_eq!(browser.evaluate(behind), "");
-    browser.click("#login input[name=user]", "");
-    browser.enter("root");
-    browser.click("#login input[name=password]", "");
-    browser.enter("wrong");
-    browser.press("Enter", 13);
-    browser.wait_for("#refusal", "the password is wrong");
-    browser.evaluate("document.querySelector('#login input[name=password]').select()");
-    browser.enter("pw");
-    browser.press("Enter", 13);
-    browser.wait_for("#summary button", "Log out");
-    wait_until("the login closes", || {
-        browser.evaluate("document.getElementById('login').open") == false
-    });
-    browser.wait_for("#entries a", "key");
-    let shown = browser.evaluate(behind).to_string();
-    assert!(!shown.contains("user name is empty"), "{shown}");
-    assert_eq!(browser.errors, [""; 0]);
-}
-
-#[test]
-#[ignore = "needs Chromium"]
-fn the_console_shows_hints_for_an_empty_store_a_truncated_value_and_a_member_that_is_down() {
-    let mut cluster = Cluster::start(3, &[]);
-    let member = &cluster.members[0];
-    let url = format!("http://{}/", member.endpoint());
-    let Some(mut browser) = Browser::open(&url) else {
-        return;
-    };
-    browser.wait_for("#entries code", "put greeting hello");
-    assert_eq!(
-        browser.evaluate("document.getElementById('map').clientHeight"),
-        0
-    );
-
-    put(member, "-long", &"v".repeat(200_001));
-    browser.click("#entries a", "-long");
-    browser.wait_for("#key p", "Only the first 200,000 characters");
-    browser.wait_for("#key code", "get --print-value-only -- -long");
-    put(member, "other", "v");
-    put(member, "-long", "short");
-    browser.wait_for(".version", "Version 2");
-    browser.click(".version", "Version 1");
-    browser.wait_for("#key code", "get --print-value-only --rev=3 -- -long");
-    browser.press("Escape", 27);
-
-    cluster.members[2].kill();
-    browser.wait_for("#problems summary", "lost for good");
-    let advice = browser.wait_for(".problem", "n3 does not answer");
-    assert!(advice.contains("may only be restarting"), "{advice}");
-    assert!(!advice.contains("member remove"), "{advice}");
-    assert_eq!(browser.errors, [""; 0]);
-}
-
-#[test]
-#[ignore = "needs Chromium"]
-fn the_console_works_with_many_open_watches_and_reports_an_unresponsive_node() {
-    let cluster = Cluster::start(1, &[]);
-    let member = &cluster.members[0];
-    let url = format!("http://{}/", member.endpoint());
-    let Some(mut browser) = Browser::open(&url) else {
-        return;
-    };
-    browser.wait_for(".health", "Healthy");
-    // The watches of twelve tabs. A browser's limit of connections is for all its tabs together.
-    browser.evaluate("for (let tab = 0; tab < 12; tab++) watch('other', '', () => {})");
-    member.wait_for_metric("etcd_debugging_mvcc_watcher_total", 13.0..);
-    put(member, "greeting", "hello");
-    browser.wait_for("#entries a", "greeting");
-
-    member.pause();
-    browser.wait_for("body.stale .health", "does not answer");
-    member.send_signal("CONT");
-    browser.wait_for("body:not(.stale) .health", "Healthy");
-
-    // Disable WebSockets, as a proxy that does not forward them would.
-    browser.evaluate("openSocket = async () => null; follow('')");
-    wait_until("the change arrives over HTTP", || {
-        put(member, "greeting", "again");
-        browser.evaluate("feed.events.length") != 0
-    });
-    assert_eq!(browser.errors, [""; 0]);
+    let _turn = Turn::take();
+    let mut node = Command::new("node");
+    node.args(["--run", "test"]).current_dir(tests);
+    node.env("VARVE", NODE).env("VARVE_BROWSER", browser);
+    node.env("VARVECTL", varvectl().get_program());
+    let output = node.output().unwrap();
+    let report = [output.stdout, output.stderr].concat();
+    let report = String::from_utf8_lossy(&report);
+    assert!(output.status.success(), "{report}");
+    println!("{report}");
 }

@@ -1,6 +1,5 @@
 //! The HTTP APIs on the client port.
 
-mod browser;
 mod console;
 mod metrics;
 mod pages;

@@ -1,12 +1,7 @@
 //! Tests of cross-origin requests and DNS rebinding from web pages.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
-use std::thread;
-
 use crate::common::http::{Answer, begin_with, send};
 use crate::common::{Cluster, Member, wait_until};
-use crate::http::browser::{Browser, REBOUND};
 use crate::http::v3::{enable_users, post, post_as};
 
 const PUT: &str = r#"{"key":"YQ==","value":"Yg=="}"#;
@@ -152,50 +147,4 @@ fn browsers_do_not_cache_replies_with_data() {
                 .contains("\r\nx-content-type-options: nosniff\r\n")
         );
     }
-}
-
-/// Serves an empty page on a new port, so that its origin differs from the node's.
-fn serve_page() -> u16 {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-    let port = listener.local_addr().unwrap().port();
-    thread::spawn(move || {
-        for stream in listener.incoming() {
-            let mut stream = BufReader::new(stream.unwrap());
-            let mut line = String::new();
-            while stream.read_line(&mut line).is_ok_and(|length| length > 2) {
-                line.clear();
-            }
-            let page =
-                "HTTP/1.1 200 OK\r\nContent-Type: text/html\r\nConnection: close\r\n\r\nPage";
-            let _ = stream.get_mut().write_all(page.as_bytes());
-        }
-    });
-    port
-}
-
-#[test]
-#[ignore = "needs Chromium"]
-fn a_foreign_web_page_cannot_write_through_a_real_browser() {
-    let cluster = Cluster::start(1, &[]);
-    let member = &cluster.members[0];
-    let page = format!("http://127.0.0.1:{}/", serve_page());
-    let Some(mut browser) = Browser::open(&page) else {
-        return;
-    };
-    browser.wait_for("body", "Page");
-    // The browser sends this request without a CORS preflight, and only hides the reply from the
-    // page.
-    let send = format!(
-        "fetch('http://{}/v3/kv/put', {{ method: 'POST', mode: 'no-cors', body: '{PUT}' }})
-            .then(() => 'sent')",
-        member.endpoint()
-    );
-    assert_eq!(browser.evaluate(&send), "sent");
-    assert!(!post(member, "kv/range", GET).1.contains("kvs"));
-    let has_warned = || member.log().contains("refusing requests from web pages");
-    wait_until("the log has a warning", has_warned);
-
-    let rebound = format!("http://{REBOUND}:{}/", member.client_port);
-    let mut browser = Browser::open(&rebound).unwrap();
-    browser.wait_for("body", "is not in --host-whitelist");
 }
