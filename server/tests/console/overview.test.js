@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
 import { startCluster, startNode } from './support/cluster.js';
-import { throughProxy } from './support/routes.js';
+import { Link, throughProxy } from './support/routes.js';
 import { PHONE, openTab } from './support/tab.js';
 import { eventually } from './support/waiting.js';
 
@@ -94,6 +94,18 @@ test('changes arrive through a proxy without WebSockets', async (t) => {
   const tab = await openTab(t, await throughProxy(t, node, { hasWebSockets: false }));
   await tab.sees('#changes', 'New changes appear here');
   await node.put('greeting', 'hello');
+  await tab.seesOnly('.change .name', ['greeting']);
+});
+
+test('changes arrive although the WebSocket does not open', async (t) => {
+  const node = await startNode(t);
+  const link = await Link.to(t, node);
+  const held = link.hold('GET /v3/watch');
+  const tab = await openTab(t, link.url);
+  const stream = tab.page.waitForRequest((request) => request.url().endsWith('/v3/watch') && request.method() === 'POST');
+  await held;
+  await node.put('greeting', 'hello');
+  await stream;
   await tab.seesOnly('.change .name', ['greeting']);
 });
 

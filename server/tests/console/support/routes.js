@@ -63,14 +63,16 @@ export class Link {
       connection.isWebSocket ||= bytes.includes('GET /v3/watch');
       if (!this.#held || !bytes.includes(this.#held.text)) return node.write(bytes);
       browser.pause();
-      this.#held.resolve({ browser, node, bytes });
+      this.#held.request = { browser, node, bytes };
       this.#held = null;
     });
   }
 
   /** Holds back the next request with this text. Resolves, once that is sent, to the ways in which it can go on. */
   async hold(text) {
-    const { browser, node, bytes } = await new Promise((resolve) => { this.#held = { text, resolve }; });
+    const held = { text, request: null };
+    this.#held = held;
+    const { browser, node, bytes } = await eventually(() => held.request ?? assert.fail(`no request with ${text}`));
     const deliver = () => {
       node.write(bytes);
       browser.resume();

@@ -177,7 +177,8 @@ export async function openTab(t, url, size = DESKTOP) {
   const page = await browser.newPage();
   const errors = [];
   page.setDefaultTimeout(PATIENCE_MS);
-  page.on('pageerror', (error) => errors.push(error.message));
+  // Firefox reports a WebSocket that does not open as an error of the page.
+  page.on('pageerror', ({ message }) => /connection to .*wss?:/.test(message) || errors.push(message));
   page.on('console', (message) => /Content.Security.Policy/.test(message.text()) && errors.push(message.text()));
   page.on('dialog', (dialog) => errors.push(dialog.message()));
   t.after(() => page.close());

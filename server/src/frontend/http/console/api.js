@@ -7,6 +7,8 @@ const LOGGED_OUT = ['user name is empty', 'invalid auth token'];
 // The time after which a request counts as unanswered. Maintenance can take long, but the node reports its load at once.
 const PATIENCE_MS = 60_000;
 const LOAD_PATIENCE_MS = 5000;
+// The time after which a stream does without its WebSocket. Firefox delays one by up to a minute after failed ones.
+const SOCKET_PATIENCE_MS = 5000;
 
 // Whether an HTTP proxy stands between the browser and the node.
 let isProxied = false;
@@ -88,8 +90,14 @@ function openSocket(path, body, signal) {
     },
   });
   return new Promise((resolve) => {
-    socket.onerror = () => resolve(null);
+    const giveUp = () => {
+      socket.close();
+      resolve(null);
+    };
+    const timer = setTimeout(giveUp, SOCKET_PATIENCE_MS);
+    socket.onerror = giveUp;
     socket.onopen = () => {
+      clearTimeout(timer);
       socket.send(body);
       resolve(lines);
     };

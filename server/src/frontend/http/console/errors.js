@@ -49,8 +49,8 @@ const ADVICE = Object.entries({
   'too many requests': 'The node is overloaded. Try again in a moment.',
 });
 
-/** The starts of the errors after which a write may still take effect. */
-const UNDECIDED = ['context deadline exceeded', 'leader changed', 'request canceled', 'request timed out', 'server stopped'];
+/** The errors that do not rule out that a write takes effect. */
+const UNDECIDED = /deadline exceeded|leader changed|request canceled|timed out|server stopped|took effect|carried out/;
 
 /**
  * Returns whether `error` is a refusal with one of these messages.
@@ -66,7 +66,7 @@ function isRefusal(error, ...starts) {
  * @param {unknown} error
  */
 function isUndecided(error) {
-  return error instanceof NoReply || isRefusal(error, ...UNDECIDED);
+  return error instanceof Refusal ? UNDECIDED.test(error.message) : !(error instanceof Conflict);
 }
 
 /**
