@@ -50,8 +50,11 @@ pub(crate) const LOG_CLOSING_REMOVALS: usize = 4;
 /// Free disk space in bytes below which the WAL deletes its spare segment files to leave room for the store.
 /// A node's WAL still keeps `WalConfig::spare_segments` of them.
 pub(crate) const LOG_TIGHT_DISK_BYTES: u64 = 256 << 20;
-/// Maximum bytes merged into one group commit. A larger group of records is written alone.
+/// Default of the maximum bytes merged into one group commit. A larger group of records is written alone.
 pub(crate) const GROUP_COMMIT_BYTES: usize = 4 << 20;
+/// The longest window of a group commit that can be configured. It stays far below the time after
+/// which a node takes its disk for stalled.
+pub(crate) const MAX_GROUP_COMMIT_WINDOW_MICROS: u32 = 100_000;
 /// Idle time after which an embedded store appends a marker record to its WAL, which proves that the
 /// records before it were durable ([`Wal::sync_mark`](crate::wal::Wal::sync_mark)).
 pub(crate) const LOG_MARK_DELAY: Duration = Duration::from_millis(500);

@@ -36,7 +36,13 @@ const KEYS: usize = 300;
 const AHEAD: usize = 6;
 
 const CHILD_PATH: &str = "VARVE_TEST_CHILD_PATH";
+const CHILD_ENGINE: &str = "VARVE_TEST_CHILD_ENGINE";
 const SEED: &str = "VARVE_SEED";
+/// The settings with which a process opens the store.
+const ENGINES: [&str; 2] = [
+    "btree",
+    "btree:wal_group_window_us=300:wal_group_kib=8:disk=psync:checkpoint_interval_s=1:fill_percent=50",
+];
 
 fn variable(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |text| text.parse().expect("a number"))
@@ -44,6 +50,7 @@ fn variable(name: &str, default: u64) -> u64 {
 
 fn options() -> Options {
     Options {
+        engine: env::var(CHILD_ENGINE).unwrap_or_else(|_| ENGINES[0].to_owned()),
         backend: backend::Options {
             btree: varve_engine::btree::Options { map_bytes: 1 << 30 },
             ..backend::Options::default()
@@ -372,6 +379,7 @@ fn run_and_kill(kind: &str, path: &Path, seed: u64, random: &mut Random) -> Told
         .args(["--exact", "--include-ignored", "--nocapture"])
         .arg(std::thread::current().name().expect("the test's name"))
         .env(CHILD_PATH, path)
+        .env(CHILD_ENGINE, ENGINES[random.below(ENGINES.len())])
         .env(SEED, seed.to_string())
         .stdout(Stdio::piped())
         .spawn()

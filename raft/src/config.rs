@@ -7,6 +7,7 @@ use std::time::Duration;
 use varve_engine::backend::BackendError;
 use varve_engine::disk::Disk;
 use varve_engine::layered::LayeredStore;
+use varve_engine::wal::GroupCommit;
 
 use crate::membership::initial_cluster::InitialCluster;
 use crate::membership::{Member, Membership};
@@ -95,6 +96,8 @@ pub struct Config {
     pub scrub_interval: Duration,
     /// The maximum size of a log segment file.
     pub wal_segment_bytes: u64,
+    /// How long the log waits for more writes before a sync, and how many it merges.
+    pub group_commit: GroupCommit,
     /// How many bytes of recent log entries are kept in memory.
     pub log_cache_bytes: usize,
     /// Maximum bytes of this member's proposals that may be queued or uncommitted. Further ones are
@@ -162,6 +165,7 @@ impl Config {
             checkpoint_interval: Duration::from_secs(30),
             scrub_interval: Duration::from_secs(24 * 60 * 60),
             wal_segment_bytes: 64 << 20,
+            group_commit: GroupCommit::default(),
             log_cache_bytes: 64 << 20,
             max_pending_bytes: 256 << 20,
             strict_reconfig_check: true,

@@ -26,6 +26,8 @@ pub(crate) struct TreeStore {
     pub(crate) inline_bytes: usize,
     /// A copy of `Thresholds::in_place`.
     pub(crate) in_place: bool,
+    /// A copy of `Thresholds::fill_bytes`.
+    pub(crate) fill_bytes: usize,
     readers: PublishedStates,
     /// The writer's lock, held while a batch is open. It also protects the vacuum's state.
     writer: Mutex<Vacuum>,
@@ -65,6 +67,7 @@ impl TreeStore {
             page_file,
             inline_bytes: space.thresholds.inline_bytes,
             in_place: space.thresholds.in_place,
+            fill_bytes: space.thresholds.fill_bytes,
             readers: PublishedStates::new(state),
             writer: Mutex::default(),
             last_checkpoint: Mutex::new(last_checkpoint),

@@ -1,7 +1,7 @@
 //! The B+tree's tuning thresholds, which the settings of `--engine` can override. They are not
 //! stored in the file, so they may differ each time the store is opened.
 
-use super::page::{MAX_INLINE_ENTRY_BYTES, MAX_SHORT_BYTES, PAGE_BYTES};
+use super::page::{BODY_BYTES, MAX_INLINE_ENTRY_BYTES, MAX_SHORT_BYTES, PAGE_BYTES};
 use crate::backend::names::BTREE;
 use crate::backend::{Result, Settings};
 use crate::compression::compressed::DELTAS;
@@ -15,6 +15,8 @@ pub(crate) struct Thresholds {
     pub(super) inline_bytes: usize,
     /// Whether an update may replace a value-log position in place, instead of copying its leaf.
     pub(super) in_place: bool,
+    /// The bytes up to which keys in ascending order fill a leaf.
+    pub(super) fill_bytes: usize,
     /// This store's [`GC_DEAD_PERCENT`].
     pub(super) gc_dead_percent: u64,
     /// This store's [`GC_PACE`].
@@ -30,6 +32,7 @@ impl Default for Thresholds {
         Self {
             inline_bytes: MAX_SHORT_BYTES,
             in_place: true,
+            fill_bytes: BODY_BYTES,
             gc_dead_percent: GC_DEAD_PERCENT,
             gc_pace: GC_PACE,
             gc_step_bytes: GC_MAX_STEP_BYTES,
@@ -42,6 +45,7 @@ impl Thresholds {
     pub(crate) const NAMES: &[&str] = &[
         "inline_bytes",
         "in_place",
+        "fill_percent",
         "gc_dead_percent",
         "gc_pace",
         "gc_step_kib",
@@ -61,6 +65,9 @@ impl Thresholds {
         }
         if let Some(in_place) = settings.switch("in_place")? {
             thresholds.in_place = in_place;
+        }
+        if let Some(percent) = settings.number("fill_percent", 50..=100)? {
+            thresholds.fill_bytes = BODY_BYTES * percent as usize / 100;
         }
         if let Some(percent) = settings.number("gc_dead_percent", 1..=1000)? {
             thresholds.gc_dead_percent = percent;

@@ -13,6 +13,7 @@ use super::error::{DbError, Result};
 use super::identity;
 use super::options::Options;
 use super::recovery::{needs_new_format, with_compression};
+use super::settings::StoreSettings;
 use super::table::{NAMED, Span, UNNAMED};
 use crate::backend::{Applied, MAX_TREES, PackedEntries, Snapshot, TreeId};
 use crate::compression::compressed::{self, Compression};
@@ -59,6 +60,7 @@ pub(super) fn write(
     // backup.
     let to = &std::path::absolute(to).map_err(|source| DbError::io("back up to", to, source))?;
     let refused = |kind, why| Err(DbError::io("back up to", to, io::Error::new(kind, why)));
+    let (_, options) = &StoreSettings::take_from(options)?;
     if options.engine == memory::NAME {
         return refused(ErrorKind::Unsupported, "the engine memory has no files");
     }

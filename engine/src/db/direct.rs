@@ -50,6 +50,7 @@ pub(super) fn write<T>(
 ) -> Result<Pending<T>> {
     if let Ok(mut log) = log.try_lock()
         && let Some(writer) = &mut *log
+        && !writer.has_window()
         && let Some(group) = gate.admit_alone(batch)
     {
         let guard = StopOnPanic(gate);

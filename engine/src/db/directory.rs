@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use super::error::{DbError, Result};
 use super::options::Options;
+use super::settings::StoreSettings;
 use crate::backend::{self, Backend, BackendError};
 use crate::btree::{self, Btree, LogCoverage};
 use crate::disk::frozen::FrozenDisk;
@@ -44,9 +45,14 @@ pub(super) struct Directory {
 
 impl Directory {
     /// Finds or creates both directories, and locks them.
-    pub(super) fn open(access: Access<'_>, path: &Path, options: &Options) -> Result<Self> {
+    pub(super) fn open(
+        access: Access<'_>,
+        path: &Path,
+        options: &Options,
+        settings: &StoreSettings,
+    ) -> Result<Self> {
         let disk = match access {
-            Access::Write => default_disk(),
+            Access::Write => settings.disk(),
             Access::Read => Arc::new(FrozenDisk),
             Access::Unlocked(disk) => Arc::clone(disk),
         };
@@ -138,14 +144,6 @@ impl Directory {
 pub(super) fn store_path(dir: &Path, name: &str) -> PathBuf {
     let (engine, _) = backend::Settings::split(name);
     dir.join(format!("tree.{engine}"))
-}
-
-fn default_disk() -> Arc<dyn Disk> {
-    let opened = disk::open_fastest();
-    if let Some(reason) = &opened.fallback {
-        tracing::info!("disk: {}, as {reason}", opened.disk.name());
-    }
-    opened.disk
 }
 
 /// The file locks on a store's lock file and on its log directory.

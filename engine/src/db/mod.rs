@@ -123,6 +123,7 @@ mod rescue;
 #[cfg(feature = "revisions")]
 mod revisioned;
 mod second_pass;
+mod settings;
 mod table;
 mod tag;
 mod transaction;
@@ -143,6 +144,8 @@ pub use options::Options;
 pub use pending::Pending;
 #[cfg(feature = "revisions")]
 pub use revisioned::{Db, Written};
+#[doc(hidden)]
+pub use settings::split_engine;
 pub use transaction::{Table, Transaction};
 #[cfg(feature = "revisions")]
 pub use watch::Watch;

@@ -28,6 +28,7 @@ use super::identity;
 use super::options::Options;
 use super::pending::{Pending, Waiter};
 use super::recovery;
+use super::settings::StoreSettings;
 use super::upkeep;
 use crate::backend::{ALL_KEYS, BackendError, MAX_TREES, TreeId, Unerased};
 use crate::disk::DiskError;
@@ -66,8 +67,9 @@ pub(super) fn open<S: BatchStore>(
     identity: Identity,
     make: impl FnOnce(LayeredStore) -> Result<S>,
 ) -> Result<OpenStore<S::Output>> {
+    let (settings, options) = &StoreSettings::take_from(options)?;
     options.check()?;
-    let directory = Directory::open(access, dir, options)?;
+    let directory = Directory::open(access, dir, options, settings)?;
     let scrubber = scrubber(&directory, options, identity);
     let (store, wal) = recovery::open(&directory, options, identity, |backend| {
         if let Some(scrubber) = &scrubber {
@@ -81,10 +83,11 @@ pub(super) fn open<S: BatchStore>(
     };
     let log_reader = wal.reader();
     let (jobs, job_queue) = unbounded();
-    let (writer, log) = LogWriter::new(wal, LOG_MARK_DELAY, move |completion| {
+    let (mut writer, log) = LogWriter::new(wal, LOG_MARK_DELAY, move |completion| {
         // If the applier has exited, dropping the completion rejects the batch.
         let _ = jobs.send(completion);
     });
+    writer.set_group_commit(settings.group_commit);
     let (upkeep, upkeep_queue) = bounded(1);
     let gate = Gate::new(Some(Queues { log, upkeep }), backend.clone(), options);
     gate.end_replay()?;
@@ -106,7 +109,8 @@ pub(super) fn open<S: BatchStore>(
         directory,
         scrub: scrubber.as_ref().map(Scrubber::stats),
     };
-    open.spawn_task("checkpoint", upkeep::task(owner, upkeep_queue))?;
+    let checkpoints = upkeep::task(owner, upkeep_queue, settings.checkpoints);
+    open.spawn_task("checkpoint", checkpoints)?;
     if let Some(scrubber) = scrubber {
         let (stop, stopped) = bounded(0);
         let stats = scrubber.stats();

@@ -18,6 +18,17 @@ pub struct Options {
     ///
     /// `btree:deltas=true` compresses each value, and stores an update as its difference from an
     /// earlier version. Deleting a range then scans it.
+    ///
+    /// With any engine, these settings tune the log and the checkpoints, as in
+    /// `btree:wal_group_window_us=200:disk=psync`:
+    ///
+    /// | setting | default | meaning |
+    /// |---|---|---|
+    /// | `wal_group_window_us` | 0 | How long a write waits for others that share its sync. |
+    /// | `wal_group_kib` | 4096 | The largest group commit. |
+    /// | `wal_segment_mib` | `wal.segment_bytes` | The largest log segment. |
+    /// | `disk` | `auto` | `uring`, `psync`, or `auto`, which uses io_uring for long writes if it is allowed. |
+    /// | `checkpoint_interval_s` | none | The longest time for which changes wait for a checkpoint. |
     pub engine: String,
     /// The options of the storage engine. Compression concerns only new values, and may differ at
     /// each open. Once a store has LZ4 values, the sums of a range

@@ -20,16 +20,20 @@ pub(super) struct DbOwner<T> {
     pub(super) scrub: Option<Arc<ScrubStats>>,
 }
 
-/// Returns the checkpoint task. Its schedule starts a checkpoint only when the engine requests one.
-/// All other checkpoints are triggered by the backpressure limits of the gate, or by damage.
-pub(super) fn task<T>(owner: DbOwner<T>, queue: Receiver<()>) -> UpkeepTask<DbOwner<T>> {
+/// Returns the checkpoint task. Its schedule starts a checkpoint when the engine requests one, or
+/// by `policy`. All other checkpoints are triggered by the backpressure limits of the gate, or by damage.
+pub(super) fn task<T>(
+    owner: DbOwner<T>,
+    queue: Receiver<()>,
+    policy: CheckpointPolicy,
+) -> UpkeepTask<DbOwner<T>> {
     // An embedded store uses the LSN of a batch as its applied index.
     let applied = owner.gate.backend().durable().index;
     let covered = Position {
         applied,
         log_end: applied,
     };
-    let schedule = Checkpointer::new(CheckpointPolicy::ONLY_ON_REQUEST, threads::now(), covered);
+    let schedule = Checkpointer::new(policy, threads::now(), covered);
     UpkeepTask::new(owner, queue, schedule)
 }
 

@@ -4,6 +4,7 @@
 //! store change a page each. So the log may grow until it is as long as the pages that the checkpoint
 //! would write again (`papers/engine.md`).
 
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use crate::backend::CheckpointReason;
@@ -27,6 +28,9 @@ pub struct CheckpointPolicy {
 }
 
 impl CheckpointPolicy {
+    /// The intervals that a flag or a setting accepts, in seconds.
+    pub const INTERVAL_SECONDS: RangeInclusive<u32> = 1..=24 * 3600;
+
     /// No thresholds, for an owner that decides by itself when to request a checkpoint.
     pub const ONLY_ON_REQUEST: Self = Self {
         log_bytes: u64::MAX,

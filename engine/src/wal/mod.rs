@@ -21,6 +21,7 @@
 mod anchors;
 mod error;
 mod group;
+mod group_commit;
 pub mod inspect;
 mod lending;
 mod log;
@@ -41,6 +42,7 @@ mod zeroing;
 pub use anchors::Anchors;
 pub use error::{Result, WalError};
 pub use group::Group;
+pub use group_commit::GroupCommit;
 pub use log::{Committed, EarlyRelease, Wal};
 pub use reader::WalReader;
 pub use record::{FIRST_MAX_PAYLOAD_BYTES, MAX_GROUP_BYTES, MAX_KIND, MAX_PAYLOAD_BYTES};
@@ -66,6 +68,12 @@ pub struct WalConfig {
     /// Whether a thread prepares the next segment. If not, the commit that needs it does, which
     /// makes simulations repeatable.
     pub prepare_in_background: bool,
+}
+
+impl WalConfig {
+    /// The values of `segment_bytes` that a flag or a setting accepts, in MiB.
+    #[doc(hidden)]
+    pub const SEGMENT_MIB: std::ops::RangeInclusive<u32> = 4..=1024;
 }
 
 impl Default for WalConfig {

@@ -1,5 +1,5 @@
 //! Group commit: all queued groups share one write and one sync. Further groups queue while the
-//! disk is busy, so batches grow with the load.
+//! disk is busy, so batches grow with the load. A [window](GroupCommit::window) makes them grow further.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,6 +10,7 @@ use crossbeam::channel::{Receiver, Sender, TryRecvError, unbounded};
 
 use super::error::{Result, WalError};
 use super::group::Group;
+use super::group_commit::{GroupCommit, Window};
 use super::log::{Committed, EarlyRelease, Wal};
 use super::reader::WalReader;
 use super::stats::WalStats;
@@ -17,7 +18,7 @@ use super::types::Lsn;
 use crate::sync::lock;
 use crate::task::{NO_TIMEOUT, Next, Task};
 use crate::threads;
-use crate::tuning::{FULL_DISK_RETRY_INTERVAL, GROUP_COMMIT_BYTES};
+use crate::tuning::FULL_DISK_RETRY_INTERVAL;
 
 /// The result of one submitted record group.
 #[derive(Debug)]
@@ -127,6 +128,9 @@ pub struct LogWriter<T = u64> {
     /// The submitted record batches, each with its caller's tag, that the writer has dequeued but not yet
     /// written.
     waiting: VecDeque<(T, Group)>,
+    policy: GroupCommit,
+    /// The window of the groups that were dequeued since the last commit, if there are any.
+    window: Option<Window>,
     /// The buffer in which several callers' record batches are merged for one group commit.
     merged: Group,
     /// The callers' record batches in the current group commit, each with its tag and its byte offset in
@@ -165,6 +169,8 @@ impl<T> LogWriter<T> {
             received: None,
             complete: Box::new(complete),
             waiting: VecDeque::new(),
+            policy: GroupCommit::default(),
+            window: None,
             merged: Group::new(),
             parts: Vec::new(),
             idle,
@@ -175,6 +181,16 @@ impl<T> LogWriter<T> {
             early_releases: 0,
         };
         (writer, queue)
+    }
+
+    /// Replaces the default settings of group commit.
+    pub fn set_group_commit(&mut self, policy: GroupCommit) {
+        self.policy = policy;
+    }
+
+    /// Returns whether a write waits for others, so that it must not [commit alone](Self::commit_alone).
+    pub(crate) fn has_window(&self) -> bool {
+        !self.policy.window.is_zero()
     }
 
     /// Takes all requests off the queue. Returns whether it still has a sender.
@@ -193,7 +209,11 @@ impl<T> LogWriter<T> {
 
     fn take(&mut self, request: LogRequest<T>, now: Instant) {
         match request {
-            LogRequest::Commit(tag, group) => self.waiting.push_back((tag, group)),
+            LogRequest::Commit(tag, group) => {
+                let window = self.window.get_or_insert_with(|| Window::open(now));
+                window.add(group.bytes());
+                self.waiting.push_back((tag, group));
+            }
             LogRequest::Release(lsn) => {
                 self.wal.release(lsn);
                 let is_loan_wanted = &self.for_full_disk.is_loan_wanted;
@@ -219,6 +239,7 @@ impl<T> LogWriter<T> {
         if self.retry_at.is_some_and(|at| now < at) {
             return;
         }
+        self.window = None;
         let has_groups = self.has_groups();
         let mut committed = self.commit_waiting();
         if committed.is_err() && self.release_early() {
@@ -318,7 +339,7 @@ impl<T> LogWriter<T> {
     fn commit_waiting(&mut self) -> Result<()> {
         while let Some((tag, mut group)) = self.waiting.pop_front() {
             let next = self.waiting.front();
-            if next.is_some_and(|(_, next)| group.fits(next, GROUP_COMMIT_BYTES)) {
+            if next.is_some_and(|(_, next)| group.fits(next, self.policy.max_bytes)) {
                 self.merge(tag, group);
                 self.commit_merged()?;
                 continue;
@@ -342,7 +363,7 @@ impl<T> LogWriter<T> {
         while let Some((tag, group)) = next {
             let offset = self.merged.append(&group);
             self.parts.push((tag, group, offset));
-            let fits = |(_, next): &mut (T, Group)| self.merged.fits(next, GROUP_COMMIT_BYTES);
+            let fits = |(_, next): &mut (T, Group)| self.merged.fits(next, self.policy.max_bytes);
             next = self.waiting.pop_front_if(fits);
         }
     }
@@ -429,6 +450,10 @@ impl<T> Task for LogWriter<T> {
 
     fn turn(&mut self, now: Instant) -> std::result::Result<Next, !> {
         let is_open = self.take_requests(now);
+        let window = self.window.as_ref().filter(|_| is_open);
+        if let Some(left) = window.and_then(|it| it.time_left(self.policy, now)) {
+            return Ok(Next::Within(left));
+        }
         self.commit_taken(now);
         Ok(if is_open {
             Next::Within(self.maintain(now))

@@ -4,12 +4,13 @@
 //! `VARVE_CRASH_STATES` sets how many states are visited, `VARVE_CRASH_SEED`
 //! the workload and the crashes.
 
+use varve_engine::backend;
 use varve_engine::conformance::Random;
-use varve_engine::db::{Db, WriteBatch};
+use varve_engine::db::{Db, Options, WriteBatch};
 use varve_engine::disk::{Disk, SimDisk};
 use varve_types::KeyRange;
 
-use crate::{db_on, db_with, options, wal_dir};
+use crate::{db_on, db_with, dir, options, until, wal_dir};
 
 fn variable(name: &str, default: u64) -> u64 {
     let text = std::env::var(name).ok();
@@ -39,11 +40,11 @@ fn write(db: &Db, number: u64, random: &mut Random) -> i64 {
 }
 
 /// Records a run of many batches, with checkpoints, compactions and reopens between them.
-fn record(seed: u64, batches: u64) -> (SimDisk, Vec<Told>) {
+fn record(options: &Options, seed: u64, batches: u64) -> (SimDisk, Vec<Told>) {
     let disk = SimDisk::recording();
     let mut random = Random::new(seed);
     let mut told = Vec::new();
-    let mut db = db_on(&disk).unwrap();
+    let mut db = db_with(&disk, options.clone()).unwrap();
     for number in 0..batches {
         match random.below(12) {
             0 => db.checkpoint().unwrap(),
@@ -52,11 +53,11 @@ fn record(seed: u64, batches: u64) -> (SimDisk, Vec<Told>) {
             }
             2 => {
                 drop(db);
-                db = db_on(&disk).unwrap();
+                db = db_with(&disk, options.clone()).unwrap();
             }
             3 => {
                 db.close().unwrap();
-                db = db_on(&disk).unwrap();
+                db = db_with(&disk, options.clone()).unwrap();
             }
             _ => {}
         }
@@ -109,9 +110,22 @@ fn visit(disk: &SimDisk, told: &[Told], prefix: usize, seed: u64) {
 
 #[test]
 fn acknowledged_batches_survive_a_power_loss_at_any_point() {
+    lose_power_at_any_point(&options());
+}
+
+#[test]
+fn acknowledged_batches_survive_a_power_loss_with_other_settings_of_log_and_tree() {
+    let engine = "btree:wal_group_window_us=100:wal_group_kib=4:fill_percent=50:inline_bytes=900";
+    lose_power_at_any_point(&Options {
+        engine: engine.to_owned(),
+        ..options()
+    });
+}
+
+fn lose_power_at_any_point(options: &Options) {
     let budget = variable("VARVE_CRASH_STATES", 300);
     let seed = variable("VARVE_CRASH_SEED", 1);
-    let (disk, told) = record(seed, 120);
+    let (disk, told) = record(options, seed, 120);
     let total = disk.op_count();
     let mut random = Random::new(seed);
     for step in 0..budget {
@@ -129,7 +143,7 @@ fn acknowledged_batches_survive_a_power_loss_at_any_point() {
 #[test]
 fn acknowledged_batches_survive_checkpoints_in_the_background() {
     let disk = SimDisk::recording();
-    let options = || varve_engine::db::Options {
+    let options = || Options {
         checkpoint_log_bytes: 64 << 10,
         ..options()
     };
@@ -150,5 +164,31 @@ fn acknowledged_batches_survive_checkpoints_in_the_background() {
     for step in 0..100usize {
         let seed = 2 + random.number() % 1_000_000;
         visit(&disk, &told, step * total / 100, seed);
+    }
+}
+
+/// The log is far too short to need a checkpoint, so only the interval can cause one.
+#[test]
+fn acknowledged_batches_survive_a_checkpoint_after_the_configured_interval() {
+    let disk = SimDisk::recording();
+    let options = Options {
+        engine: "btree:checkpoint_interval_s=1".to_owned(),
+        ..options()
+    };
+    let db = db_with(&disk, options).unwrap();
+    let revision = write(&db, 0, &mut Random::new(1));
+    let operations = disk.op_count();
+    until("a checkpoint has the batch", || {
+        let crashed = disk.crash_now(0);
+        let store = backend::open("btree", &crashed, dir(), &crate::options().backend);
+        store.unwrap().durable().index > 0
+    });
+    drop(db);
+    let told = [Told {
+        operations,
+        revision,
+    }];
+    for prefix in operations..=disk.op_count() {
+        visit(&disk, &told, prefix, 2);
     }
 }

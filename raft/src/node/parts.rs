@@ -87,9 +87,11 @@ impl Parts {
         let membership = Arc::clone(&started.membership);
         let replica = new_replica(settings, started.replayed, membership, &started.store)?;
         let core = Arc::clone(&shared);
-        let (log, log_queue) = LogWriter::new(started.wal, LOG_IDLE_TIMEOUT, move |completion| {
-            core.input_and_run(persisted(completion));
-        });
+        let (mut log, log_queue) =
+            LogWriter::new(started.wal, LOG_IDLE_TIMEOUT, move |completion| {
+                core.input_and_run(persisted(completion));
+            });
+        log.set_group_commit(config.group_commit);
         let (apply, jobs) = channel::unbounded();
         let (fetch, fetches) = channel::unbounded();
         let (maintenance, maintenance_jobs) = channel::unbounded();

@@ -68,8 +68,11 @@ pub struct Config {
     pub heartbeat_ms: u64,
     pub election_ms: u64,
     pub snapshot_count: u64,
+    pub checkpoint_interval_s: u64,
     pub checkpoint_max_log_mib: u64,
     pub wal_segment_mib: u64,
+    pub wal_group_window_us: u64,
+    pub wal_group_kib: u64,
     pub memory_mlock: bool,
     /// Period in which the background scrub verifies all files once (`--scrub-interval`). Zero turns it off.
     pub scrub_interval: Duration,

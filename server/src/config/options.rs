@@ -3,12 +3,15 @@
 //! The flags, the environment, the config file and `--help` all use this table, so they
 //! cannot disagree.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use varve_client::url_list::{self, unquoted};
 use varve_engine::backend::Compression;
 use varve_engine::engines::registry;
+use varve_engine::pipeline::CheckpointPolicy;
 use varve_engine::trace::MAX_TRACE_BYTES;
+use varve_engine::wal::{GroupCommit, WalConfig};
 use varve_raft::InitialCluster;
 use varve_types::parse_duration;
 
@@ -22,6 +25,15 @@ use super::{
 };
 use crate::telemetry::logging::{Output, RotationOptions};
 use crate::tuning::SHORTEST_MEANT_DURATION;
+
+/// Parses a number in `range`.
+fn within(text: &str, range: RangeInclusive<u32>) -> Result<u64, SettingError> {
+    let (min, max) = range.into_inner();
+    match number(text)? {
+        value if (min.into()..=max.into()).contains(&value) => Ok(value),
+        _ => Err(SettingError::OutOfRange { min, max }),
+    }
+}
 
 /// The section of `--help` that lists a setting. The sections have these titles and this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -423,16 +435,23 @@ settings! {
     Storage "snapshot-count" = "10000" => snapshot_count: positive,
         "Number of applied entries that triggers a checkpoint, once 10 seconds have passed and the\n\
          WAL has grown enough to justify the checkpoint's writes.";
+    Storage "checkpoint-interval-s" = "30",
+        "Maximum time (in seconds, up to 86400) for which changes wait for a checkpoint.",
+        |config, text| config.checkpoint_interval_s = within(text, CheckpointPolicy::INTERVAL_SECONDS)?;
     Storage "checkpoint-max-log-mib" = "1024" => checkpoint_max_log_mib: positive,
         "Maximum WAL growth (in MiB) between checkpoints. Higher values speed up heavy writes to a\n\
          large store; lower values shorten crash recovery.";
     Storage "wal-segment-mib" = "64",
         "Maximum size (in MiB) of new WAL segments, from 4 to 1024. By default, they start at 8 MiB.\n\
          Smaller segments save space, but need more open files and may stall heavy writes.",
-        |config, text| config.wal_segment_mib = match number(text)? {
-            mib @ 4..=1024 => mib,
-            _ => return Err(SettingError::OutOfRange { min: 4, max: 1024 }),
-        };
+        |config, text| config.wal_segment_mib = within(text, WalConfig::SEGMENT_MIB)?;
+    Storage "wal-group-window-us" = "0",
+        "Time (in microseconds, up to 100000) for which a WAL write waits for others that share its\n\
+         sync. With 0, only the writes that arrive during a sync share the next one.",
+        |config, text| config.wal_group_window_us = within(text, GroupCommit::WINDOW_MICROS)?;
+    Storage "wal-group-kib" = "4096",
+        "Maximum size (in KiB) to which WAL writes are merged for one sync, from 4 to 32768.",
+        |config, text| config.wal_group_kib = within(text, GroupCommit::MAX_KIB)?;
     Storage "memory-mlock" = "false" => memory_mlock: boolean,
         "Lock the whole store in memory, so that the kernel cannot evict its pages. The store must\n\
          fit in RAM and within `ulimit -l`.";

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use varve_engine::mvcc::Limits;
+use varve_engine::wal::GroupCommit;
 use varve_raft::{InitialCluster, NodeHandle};
 
 use super::storage::lock_in_memory;
@@ -28,10 +29,30 @@ pub(super) fn identity(config: &Config, storage: &Storage, node: &NodeHandle) ->
         engine: config.engine.name(),
         disk: storage.disk.name(),
         disk_fallback: storage.fallback.is_some(),
+        storage_settings: storage_settings(config, storage),
         started_at: SystemTime::now(),
         etcd_version: config.etcd_version,
         features: features(config),
     }
+}
+
+/// Returns the settings of log and store that are in effect, by the names of their flags.
+fn storage_settings(config: &Config, storage: &Storage) -> Vec<(&'static str, String)> {
+    let disk = match storage.disk.name() {
+        "uring" if config.disk_auto => "auto",
+        name => name,
+    };
+    let numbers = [
+        ("wal-group-window-us", config.wal_group_window_us),
+        ("wal-group-kib", config.wal_group_kib),
+        ("wal-segment-mib", config.wal_segment_mib),
+        ("checkpoint-interval-s", config.checkpoint_interval_s),
+        ("checkpoint-max-log-mib", config.checkpoint_max_log_mib),
+    ];
+    let names = [("engine", config.engine.name()), ("disk", disk)];
+    let names = names.map(|(flag, name)| (flag, name.to_owned()));
+    let numbers = numbers.map(|(flag, number)| (flag, number.to_string()));
+    names.into_iter().chain(numbers).collect()
 }
 
 pub(super) fn http_settings(config: &Config) -> HttpSettings {
@@ -144,7 +165,12 @@ pub(super) fn raft_config(
         snapshot_catchup_entries: config.snapshot_catchup_entries,
         snapshot_count: config.snapshot_count,
         checkpoint_max_bytes: config.checkpoint_max_log_mib.saturating_mul(1 << 20),
+        checkpoint_interval: Duration::from_secs(config.checkpoint_interval_s),
         wal_segment_bytes: config.wal_segment_mib << 20,
+        group_commit: GroupCommit {
+            window: Duration::from_micros(config.wal_group_window_us),
+            max_bytes: (config.wal_group_kib as usize) << 10,
+        },
         scrub_interval: config.scrub_interval,
         corrupt_check_time: config.corrupt_check_time,
         force_new_cluster: config

@@ -29,6 +29,8 @@ pub struct Identity {
     pub disk: &'static str,
     /// Whether the node fell back to another I/O backend than the one requested with `--disk`.
     pub disk_fallback: bool,
+    /// The settings of log and store that are in effect, by the names of their flags.
+    pub storage_settings: Vec<(&'static str, String)>,
     /// When the node started.
     pub started_at: SystemTime,
     /// The version of etcd that clients see.

@@ -197,12 +197,23 @@ async fn one_member_killed_again_and_again_loses_nothing() {
         "--snapshot-catchup-entries",
         "20",
     ];
+    // Every other process has other settings of log and tree.
+    let tuned = [
+        "--wal-group-window-us=300",
+        "--wal-group-kib=4",
+        "--wal-segment-mib=4",
+        "--checkpoint-interval-s=1",
+        "--disk=psync",
+        "--engine=btree:fill_percent=50",
+    ];
     let mut cluster = Cluster::start(1, &flags);
     let mut models = vec![(0, Model::new()); WRITERS];
     let mut revision = 0_i64;
     let mut compacted = 0_i64;
     let mut unacknowledged = 0;
     for kill in 0..kills {
+        let next_flags = tuned.iter().filter(|_| kill % 2 == 0);
+        cluster.members[0].extra = next_flags.map(ToString::to_string).collect();
         let place = format!("seed {seed}, kill {kill}");
         let endpoint = cluster.members[0].endpoint();
         let config = ClientConfig {

@@ -17,6 +17,7 @@ use std::path::Path;
 
 use itertools::Itertools;
 use varve_engine::backend::{self, Settings};
+use varve_engine::db;
 use varve_engine::engines::library;
 use varve_engine::engines::registry;
 use varve_harness::{Error, Result};
@@ -138,8 +139,10 @@ pub(crate) fn open_fitted(
         return Ok((open(path, &Settings::split(&fitted).1, args)?, fitted));
     }
     let below = revisioned(engine);
-    let loaded = c_engines::load(&format!("{}{settings}", below.unwrap_or(engine)))?;
+    let (own, of_store) = db::split_engine(&format!("{}{settings}", below.unwrap_or(engine)));
+    let loaded = c_engines::load(&own)?;
     let fitted = budget.fit(loaded, |setting| registry::takes_setting(loaded, setting));
+    let fitted = format!("{fitted}{of_store}");
     let store = match below {
         Some(_) => varve::open_revisioned(&fitted, path, args)?,
         None => varve::open_map(&fitted, path, args)?,

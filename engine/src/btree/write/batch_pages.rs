@@ -428,6 +428,11 @@ impl<'b> BatchPages<'b> {
         Ok(())
     }
 
+    /// Returns the bytes up to which keys in ascending order fill a leaf.
+    pub(crate) fn fill_bytes(&self) -> usize {
+        self.store.fill_bytes
+    }
+
     /// Returns whether a value is short enough to be stored in its leaf.
     #[inline]
     pub(crate) fn is_short(&self, key: &[u8], value: &[u8]) -> bool {

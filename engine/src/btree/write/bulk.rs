@@ -1,7 +1,7 @@
 //! Sorted bulk load: entries that come after all others in the tree are appended to its last
 //! leaf.
 //!
-//! A leaf is filled completely before its parents are updated. This saves one descent and one
+//! A leaf is filled to `fill_percent` before its parents are updated. This saves one descent and one
 //! update of the parents' entry and byte counts per entry, and each page is written once. A leaf's
 //! common key prefix is chosen by looking ahead at the entries that will fill it. (The idea is in
 //! Comer, "The ubiquitous B-tree", 1979.)
@@ -97,9 +97,10 @@ impl Edge<'_, '_, '_> {
         self.pending.sums.entries += 1;
         self.pending.sums.bytes += bytes;
         self.pending.has_overflow |= cell.overflow;
+        let fill_bytes = self.writer.pages.fill_bytes();
         let page = self.writer.pages.page_mut(leaf);
         let end = page.count();
-        if split::try_insert(page, end, &cell) {
+        if page.used() < fill_bytes && split::try_insert(page, end, &cell) {
             return Ok(());
         }
         let separator = {

@@ -43,18 +43,21 @@ pub(crate) fn try_insert(page: &mut TreePage, index: usize, cell: &NewCell<'_>) 
     true
 }
 
-/// Returns the index of the first cell of the right half.
-fn split_point(
-    cells: &Cells<'_>,
-    old: &TreePage,
-    at: usize,
-    new: &NewCell<'_>,
-    append: bool,
-) -> usize {
-    let last = cells.count() - 1;
-    if append && at == last {
-        return last;
+/// Returns the index of the first cell of the right half, for a new cell at the end of the tree. The
+/// left half keeps at most `fill_bytes`, as far as the right one has room for the rest.
+fn append_point(cells: &Cells<'_>, fill_bytes: usize) -> usize {
+    let count = cells.count();
+    let mut point = count - 1;
+    while point > 1 && cells.needed_bytes(&(0..point)) > fill_bytes && cells.fits(point - 1..count)
+    {
+        point -= 1;
     }
+    point
+}
+
+/// Returns the index of the first cell of the right half, for halves of about the same size.
+fn middle_point(cells: &Cells<'_>, old: &TreePage, at: usize, new: &NewCell<'_>) -> usize {
+    let last = cells.count() - 1;
     let middle = cells.middle();
     if cells.fits(0..middle) && cells.fits(middle..cells.count()) {
         return middle;
@@ -66,7 +69,8 @@ fn split_point(
 }
 
 /// Splits page `number` and inserts a new cell at `index`. With `append` the page is the last
-/// of the tree: a cell at its end starts a new page, and the old one stays full.
+/// of the tree: a cell at its end starts a new page, and the old one stays full. A leaf stays as
+/// full as the setting `fill_percent` says.
 pub(crate) fn split(
     pages: &mut BatchPages<'_>,
     number: PageNumber,
@@ -76,7 +80,13 @@ pub(crate) fn split(
 ) -> Result<Split> {
     let old = pages.page(number)?.clone();
     let cells = Cells::of_page(&old, index, new);
-    let point = split_point(&cells, &old, index, new, append);
+    let point = if !append || index < old.count() {
+        middle_point(&cells, &old, index, new)
+    } else if old.is_leaf() {
+        append_point(&cells, pages.fill_bytes())
+    } else {
+        index
+    };
     debug_assert!((1..cells.count()).contains(&point), "one half is empty");
     let kind = if old.is_branch() {
         Kind::Branch

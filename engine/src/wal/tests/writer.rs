@@ -411,3 +411,38 @@ fn a_commit_that_ends_with_an_empty_group_still_gets_a_durability_marker() {
     writer.commit_taken(now);
     assert!(writer.wal().wants_mark());
 }
+
+#[test]
+fn a_commit_waits_until_its_window_ends_or_it_is_full_or_the_log_closes() {
+    use crate::task::{Next, Task};
+    const WINDOW: Duration = Duration::from_millis(10);
+    let (wal, ..) = open(&SimDisk::new()).unwrap();
+    let (mut writer, log) = LogWriter::new(wal, IDLE, drop);
+    writer.set_group_commit(GroupCommit {
+        window: WINDOW,
+        max_bytes: 4096,
+    });
+    let stats = log.stats();
+    let commits_and_groups = || (stats.batch_groups.count(), stats.batch_groups.sum());
+    let start = Instant::now();
+
+    // A later write does not extend the window.
+    for (tag, elapsed) in [(1, Duration::ZERO), (2, WINDOW / 2)] {
+        log.submit(tag, group_of(tag)).unwrap();
+        let Ok(next) = writer.turn(start + elapsed);
+        assert_eq!(next, Next::Within(WINDOW - elapsed));
+    }
+    assert_eq!(commits_and_groups(), (0, 0));
+    let Ok(_) = writer.turn(start + WINDOW);
+    assert_eq!(commits_and_groups(), (1, 2));
+
+    // Four of these groups fit into a commit.
+    (0..6).for_each(|tag| log.submit(tag, group_of(850)).unwrap());
+    let Ok(_) = writer.turn(start + WINDOW);
+    assert_eq!(commits_and_groups(), (3, 8));
+
+    log.submit(3, group_of(3)).unwrap();
+    drop(log);
+    let Ok(next) = writer.turn(start + WINDOW);
+    assert_eq!((next, commits_and_groups()), (Next::End, (4, 9)));
+}

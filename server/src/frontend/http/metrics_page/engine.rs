@@ -2,7 +2,7 @@
 
 use varve_types::KeyRange;
 
-use super::labels::info;
+use super::labels::{each, info};
 use crate::config::AutoCompaction;
 use crate::service::Service;
 use crate::telemetry::metrics::text::{Page, Powers, Samples};
@@ -14,6 +14,9 @@ pub(super) fn storage(page: &mut Page, service: &Service) {
     let quota = service.node.members().quota().map_or(0, |it| it.bytes);
     let disk = service.identity.disk;
     let fallback = u8::from(service.identity.disk_fallback);
+    let settings = each(&service.identity.storage_settings, |(flag, value)| {
+        (format!("flag=\"{flag}\",value={value:?}"), true)
+    });
     let in_use = service.node.view().bytes_in_use();
     let reported = service.reported_sizes();
     let values = service.node.backend().value_stats();
@@ -73,6 +76,8 @@ pub(super) fn storage(page: &mut Page, service: &Service) {
             "1 while free space is returned to the file system, 0 otherwise.";
         gauge "varve_disk_info" = info(format!("disk=\"{disk}\",fallback=\"{fallback}\"")),
             "The disk I/O method in use. fallback is 1 if the system forbids the configured one.";
+        gauge "varve_storage_setting_info" = settings,
+            "The settings of WAL and store that are in effect, as the labels 'flag' and 'value'.";
     }
 }
 
