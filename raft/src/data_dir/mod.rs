@@ -27,6 +27,7 @@ mod log_dir;
 pub(crate) mod member_file;
 pub(crate) mod meta;
 mod owner;
+mod snapshot_copy;
 pub(crate) mod stopped;
 pub(crate) mod store_files;
 pub(crate) mod summary_file;
@@ -284,7 +285,7 @@ fn open_store(files: &StoreFiles, marker: &Marker) -> Result<Store, RaftError> {
             marker.store
         )));
     }
-    Ok(Store::open(files.open(marker.store)?)?)
+    Ok(Store::open(files.open_complete(marker.store)?)?)
 }
 
 /// Writes the founding members into an empty store. Fails if the store is inconsistent with the

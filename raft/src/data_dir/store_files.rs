@@ -10,9 +10,12 @@
 //! So after a crash at any moment, the log names a complete store. All other files are leftovers.
 //! Each removal and truncation checks that its file is a leftover.
 //!
+//! A store of the engine `memory` has no file. In step 1 it gets a [`snapshot_copy`] instead.
+//!
 //! Removing a large file takes seconds, and nothing interrupts it. So such a file is truncated in
 //! steps first. It keeps its name until the end, and the next start finds it if the node stops.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,14 +26,19 @@ use varve_engine::btree;
 use varve_engine::disk::{Disk, DiskError, OpenMode};
 use varve_engine::engines::memory;
 use varve_engine::layered::LayeredStore;
+use varve_engine::mvcc::Store;
 use varve_engine::wal::Anchors;
 
 use crate::config::{Config, StoreOpener};
+use crate::data_dir::snapshot_copy;
 use crate::error::RaftError;
 use crate::tuning::SMALL_STORE_BYTES;
 
 /// The number of the store file that the first start creates.
 pub(crate) const FIRST_STORE: u64 = 1;
+
+/// The extension of a [`snapshot_copy`], which otherwise has the name of a store file.
+const COPY_EXTENSION: &str = "snapshot";
 
 /// A replaced store that is removed after its last reader has finished. A B+tree file is removed in
 /// steps.
@@ -116,6 +124,10 @@ impl StoreFiles {
         self.directory.join(format!("store-{number:06}.db"))
     }
 
+    fn copy_path(&self, number: u64) -> PathBuf {
+        self.path(number).with_extension(COPY_EXTENSION)
+    }
+
     /// Opens a store, or creates it.
     pub(crate) fn open(&self, number: u64) -> Result<LayeredStore, RaftError> {
         let path = self.path(number);
@@ -126,17 +138,38 @@ impl StoreFiles {
         Ok(backend)
     }
 
-    /// Returns whether the file of a store exists.
+    /// Opens the store that the log names, with all that [`Self::keep_received`] has saved.
+    pub(crate) fn open_complete(&self, number: u64) -> Result<LayeredStore, RaftError> {
+        let backend = self.open(number)?;
+        let copy = self.copy_path(number);
+        if backend.name() == memory::NAME && self.disk.exists(&copy)? {
+            snapshot_copy::load(&*self.disk, &copy, &backend)?;
+        }
+        Ok(backend)
+    }
+
+    /// Makes a store that was loaded from a snapshot durable, if its checkpoint has not done so.
+    pub(crate) fn keep_received(&self, number: u64, store: &Store) -> Result<(), RaftError> {
+        if store.backend().name() == memory::NAME {
+            snapshot_copy::save(&*self.disk, &self.copy_path(number), store)?;
+            self.disk.sync_dir(&self.directory)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a store has a file.
     pub(crate) fn exists(&self, number: u64) -> Result<bool, RaftError> {
-        Ok(self.disk.exists(&self.path(number))?)
+        Ok(self.disk.exists(&self.path(number))? || self.disk.exists(&self.copy_path(number))?)
     }
 
     /// Removes the file of a store if it exists. Readers that have it open can continue.
     pub(crate) fn remove(&self, number: u64) -> Result<(), RaftError> {
-        if self.exists(number)? {
-            self.check_leftover(number)?;
-            self.disk.remove(&self.path(number))?;
-            self.disk.sync_dir(&self.directory)?;
+        for path in [self.path(number), self.copy_path(number)] {
+            if self.disk.exists(&path)? {
+                self.check_leftover(number)?;
+                self.disk.remove(&path)?;
+                self.disk.sync_dir(&self.directory)?;
+            }
         }
         Ok(())
     }
@@ -194,18 +227,19 @@ impl StoreFiles {
         Ok(rest > 0)
     }
 
-    /// Returns the numbers of all store files.
+    /// Returns the numbers of all stores that have a file, in ascending order.
     pub(crate) fn numbers(&self) -> Result<Vec<u64>, RaftError> {
         let names = self.disk.list(&self.directory)?;
-        Ok(names.iter().filter_map(|name| number_of(name)).collect())
+        let numbers = BTreeSet::from_iter(names.iter().filter_map(|name| number_of(name)));
+        Ok(numbers.into_iter().collect())
     }
 }
 
 fn number_of(name: &str) -> Option<u64> {
-    name.strip_prefix("store-")?
-        .strip_suffix(".db")?
-        .parse()
-        .ok()
+    match name.strip_prefix("store-")?.split_once('.')? {
+        (number, "db" | COPY_EXTENSION) => number.parse().ok(),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

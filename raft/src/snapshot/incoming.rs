@@ -132,7 +132,6 @@ impl Loading {
         checkpoint_bytes: usize,
     ) -> Result<Self, RaftError> {
         let mut numbers = files.numbers()?;
-        numbers.sort_unstable();
         let next = numbers.last().map_or(current, |last| *last.max(&current)) + 1;
         let loading = Self {
             next_store: AtomicU64::new(next),
@@ -412,6 +411,7 @@ impl IncomingSnapshot {
                     "its membership has no voters, or a member without an id".to_owned(),
                 ));
             }
+            self.files.keep_received(store_number, &store)?;
             Ok((store, membership))
         };
         match load() {

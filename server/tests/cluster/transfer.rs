@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::common::{Cluster, Member, free_port, put, wait_until};
+use crate::common::damage::{files, known, wait_healed, wait_published};
+use crate::common::{Cluster, Member, PATIENCE, free_port, get, put, wait_until};
 
 /// The log before each checkpoint is removed, so a member that was away needs a snapshot.
 const FLAGS: [&str; 4] = ["--snapshot-count", "50", "--snapshot-catchup-entries", "5"];
@@ -249,4 +250,50 @@ async fn a_broken_snapshot_transfer_resumes_at_the_last_chunk() {
     let sent = cluster.members[leader].metric("varve_snapshot_sent_bytes_total") / MIB;
     let whole = 80.0 + cuts as f64 * 17.0;
     assert!(sent < whole + 8.0, "{sent} MiB were sent");
+}
+
+/// The member has no store file, and its log begins after the snapshot.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_the_engine_memory_restarts_from_a_received_snapshot_and_heals_if_that_is_damaged()
+ {
+    let mut cluster = Cluster::start(3, &FLAGS);
+    wait_published(&cluster).await;
+    let former = known(&cluster, 2).await.id;
+    cluster.members[2].kill();
+    // Without its files, the member joins again, and gets a snapshot.
+    std::fs::remove_dir_all(&cluster.members[2].data_dir).unwrap();
+    put(&cluster.client(), "in the snapshot", "1")
+        .await
+        .unwrap();
+    cluster.members[2].extra = vec!["--engine=memory".to_owned()];
+    cluster.spawn(2);
+    wait_healed(&cluster, 2, former, PATIENCE).await;
+    assert!(cluster.members[2].metric(RECEIVED) > 0.0);
+    put(&cluster.client(), "in the log", "2").await.unwrap();
+    let id = known(&cluster, 2).await.id;
+    let damaged_sets = |cluster: &Cluster| cluster.members[2].metric("varve_damaged_file_sets");
+    let at_first = damaged_sets(&cluster);
+
+    for _ in 0..4 {
+        cluster.members[2].kill();
+        cluster.spawn(2);
+        cluster.wait_healthy();
+        assert_eq!(known(&cluster, 2).await.id, id);
+        assert_eq!(damaged_sets(&cluster), at_first);
+        let client = cluster.members[2].client();
+        assert_eq!(get(&client, "in the snapshot").await.as_deref(), Some("1"));
+        assert_eq!(get(&client, "in the log").await.as_deref(), Some("2"));
+    }
+
+    cluster.members[2].kill();
+    let [copy] = &files(&cluster.members[2].files(), ".snapshot")[..] else {
+        panic!("the member keeps one snapshot")
+    };
+    let mut bytes = std::fs::read(copy).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(copy, bytes).unwrap();
+    cluster.spawn(2);
+    wait_healed(&cluster, 2, id, PATIENCE).await;
+    assert_eq!(damaged_sets(&cluster), at_first + 1.0);
 }
