@@ -62,7 +62,7 @@ pub(crate) struct ReplayArgs {
     #[arg(value_name = "ENGINE", default_value = "btree")]
     engines: Vec<String>,
     /// The columns of a CSV trace in another format, by their numbers from 1 or their names in the header:
-    /// time=2,op=3,size=4,key=5. Only key and size are needed, and there are also key-size and ttl.
+    /// time=2,op=3,size=4,key=5. Only key and size are needed, and there are also key-size, ttl and count.
     #[arg(long, value_name = "FIELD=COLUMN,...")]
     columns: Option<Columns>,
     /// Make each call at its recorded time, instead of at full speed.

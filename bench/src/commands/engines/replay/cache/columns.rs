@@ -8,22 +8,26 @@ use super::csv::{
 
 /// The fields that a column can hold, each with its aliases. The aliases that end in `-col` are
 /// those of libCacheSim.
-const FIELDS: [&str; 6] = [
+const FIELDS: [&str; 7] = [
     "time timestamp time-col",
     "key id obj-id obj-id-col",
     "key-size",
     "size value-size obj-size obj-size-col size-col",
     "op operation op-col",
     "ttl ttl-col",
+    "count op-count cnt-col",
 ];
 const KEY: usize = 1;
 const SIZE: usize = 3;
+const COUNT: usize = 6;
+/// The column in which Meta's traces say how often the request of a line was made.
+const META_COUNT: &[u8] = b"op_count";
 
 /// Operation names that are accepted besides memcached's. 28 and 2a are the SCSI opcodes for read
-/// and write.
+/// and write. Meta's traces have reads and writes with a lease.
 const SYNONYMS: [(&str, CacheOp); 3] = [
-    ("read r 28", CacheOp::Get),
-    ("write w put update insert 2a", CacheOp::Set),
+    ("read r 28 get_lease", CacheOp::Get),
+    ("write w put update insert 2a set_lease", CacheOp::Set),
     ("del remove", CacheOp::Delete),
 ];
 
@@ -59,7 +63,7 @@ impl FromStr for Columns {
             let is_named = |names: &&str| names.split(' ').any(|name| name == field);
             let Some(at) = FIELDS.iter().position(is_named) else {
                 return Err(format!(
-                    "{field:?} is no field: name time, key, key-size, size, op or ttl"
+                    "{field:?} is no field: name time, key, key-size, size, op, ttl or count"
                 ));
             };
             let column = match (column.trim(), column.trim().parse::<usize>()) {
@@ -111,8 +115,18 @@ impl Columns {
             }
         }
         self.columns = columns;
-        self.header = Some(line.to_vec());
+        self.set_header(line, &names);
         true
+    }
+
+    /// Takes `line`, which has these `names`, as the header. Its column of repeats counts even if
+    /// the flag does not name it, because the load would be another one without them.
+    fn set_header(&mut self, line: &[u8], names: &[&[u8]]) {
+        self.header = Some(line.to_vec());
+        if self.given[COUNT].is_none() {
+            let is_count = |name: &&[u8]| bare(name).eq_ignore_ascii_case(META_COUNT);
+            self.columns[COUNT] = names.iter().position(is_count).map(Column::At);
+        }
     }
 
     /// Returns whether the key is the first column. A line that begins with `#` may then be a
@@ -154,10 +168,10 @@ impl Columns {
                 .map(|it| cell_in(&cells, it, line))
                 .transpose()?;
         }
-        let [time, key, key_size, size, operation, ttl] = found;
+        let [time, key, key_size, size, operation, ttl, count] = found;
         let size = size.unwrap_or_default();
         if is_first && is_word(bare(size)) {
-            self.header = Some(line.to_vec());
+            self.set_header(line, &cells);
             return Ok(None);
         }
         let fields = Fields {
@@ -168,6 +182,7 @@ impl Columns {
             // A trace without operations has only reads, and a cache stores an object after a miss.
             operation: operation.map_or(Ok(CacheOp::Add), |it| operation_in(bare(it)))?,
             ttl: ttl.unwrap_or(b"0"),
+            count: count.unwrap_or(b"1"),
         };
         fields.parse().map(Some)
     }
@@ -300,6 +315,7 @@ mod tests {
             value_size: 512,
             operation,
             ttl: 0,
+            count: 1,
         };
         let expected = vec![request(CacheOp::Set, "a"), request(CacheOp::Get, "b")];
         let clean = "version,time,op,size,lbn\n1,7,2a,512,a\n1,7,28,512,b\n";
@@ -326,6 +342,22 @@ mod tests {
         }
         let without_operation = read("time=1,key=2,size=3", b"7,\"a,b\",512");
         assert_eq!(without_operation, Ok(vec![request(CacheOp::Add, "a,b")]));
+    }
+
+    #[test]
+    fn the_repeats_and_the_leases_of_metas_traces_count() {
+        let text = b"key,op,size,op_count,n\na,GET_LEASE,0,18,2\na,SET_LEASE,90,1,3\n";
+        for (columns, [gets, sets]) in [
+            ("key=key,op=op,size=size", [18, 1]),
+            ("key=1,op=2,size=3", [18, 1]),
+            ("key=1,op=2,size=3,count=n", [2, 3]),
+        ] {
+            let requests = read(columns, text).unwrap();
+            let found = Vec::from_iter(requests.iter().map(|it| (it.operation, it.count)));
+            assert_eq!(found, [(CacheOp::Get, gets), (CacheOp::Set, sets)]);
+        }
+        let error = read("key=1,size=2,count=3", b"a,1,many").unwrap_err();
+        assert!(error.contains("line 1: the count `many`"), "{error}");
     }
 
     #[test]

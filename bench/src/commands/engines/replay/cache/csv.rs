@@ -17,6 +17,8 @@ const MAX_LINE_BYTES: usize = 64 << 10;
 const MAX_KEY_BYTES: u32 = 1924;
 /// Maximum value size. A replay holds the longest value in memory.
 const MAX_VALUE_BYTES: u32 = 64 << 20;
+/// Maximum repeats of one line. A larger number is probably from another column.
+const MAX_COUNT: u32 = 1_000_000;
 /// Maximum timestamp in seconds. A larger one is probably a Unix time in a finer unit.
 const MAX_SECONDS: f64 = 1e11;
 
@@ -70,6 +72,8 @@ pub(super) struct CacheRequest {
     pub(super) operation: CacheOp,
     /// Seconds until the value expires, or 0 for never.
     pub(super) ttl: u32,
+    /// How many times in a row the request was made.
+    pub(super) count: u32,
 }
 
 pub(super) struct CsvReader<'i> {
@@ -205,6 +209,7 @@ fn parse_row(line: &[u8]) -> Result<Option<CacheRequest>, String> {
         value_size,
         operation,
         ttl,
+        count: b"1",
     };
     fields.parse().map(Some)
 }
@@ -217,6 +222,7 @@ pub(super) struct Fields<'l> {
     pub(super) value_size: &'l [u8],
     pub(super) operation: CacheOp,
     pub(super) ttl: &'l [u8],
+    pub(super) count: &'l [u8],
 }
 
 impl Fields<'_> {
@@ -232,6 +238,7 @@ impl Fields<'_> {
             value_size: whole("value size", bare(self.value_size), MAX_VALUE_BYTES)?,
             operation: self.operation,
             ttl: whole("TTL", bare(self.ttl), u32::MAX)?,
+            count: whole("count", bare(self.count), MAX_COUNT)?,
         })
     }
 }
@@ -382,6 +389,7 @@ mod tests {
             value_size,
             operation,
             ttl,
+            count: 1,
         };
         (request, line + pick(random, &["", separator, " # a, b"]))
     }

@@ -51,7 +51,7 @@ pub(super) fn prepare(
     let mut reader = CsvReader::new(input, columns);
     let bad_line = |why| Error::Usage(format!("{name}: {why}"));
     while let Some(request) = reader.next_request().map_err(bad_line)? {
-        model.apply(&request)?;
+        (0..request.count).try_for_each(|_| model.apply(&request))?;
     }
     let summary = model.finish(folder)?;
     let rule = format!(
