@@ -330,15 +330,18 @@ fn node_modules_import_only_from_lower_layers() {
 fn bench_modules_import_only_from_lower_layers() {
     assert_one_way("/bench/src/", BENCH_LAYERS);
     for (folder, layers) in [
-        ("runs", "mod series runner session cluster wal_syncs child"),
+        (
+            "runs",
+            "mod sides series meter runner session cluster wal_syncs node_settings flame child",
+        ),
         (
             "output",
-            "mod origin figures summary results table statistics",
+            "mod origin figures summary costs yardstick results table statistics",
         ),
         (
             "commands/engines",
             "mod big replay conformance mix series measure args charts table results timeline counters \
-             workers flame",
+             workers",
         ),
     ] {
         assert_one_way(&format!("/bench/src/{folder}/"), layers);

@@ -48,7 +48,7 @@ pub fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("varve-bench: {error}");
+            eprintln!("{}{error}", usage::ERROR_PREFIX);
             match error {
                 Error::Interrupted => ExitCode::from(130),
                 _ => ExitCode::FAILURE,

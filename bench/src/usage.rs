@@ -8,6 +8,9 @@ use clap::builder::ValueParser;
 use varve_harness::duration::parse_duration;
 use varve_harness::{Error, Result};
 
+/// The beginning of the message that says why a command has failed.
+pub(crate) const ERROR_PREFIX: &str = "varve-bench: ";
+
 /// Says whether the flag with this id is on the command line.
 pub(crate) type IsGiven<'a> = &'a dyn Fn(&str) -> bool;
 
@@ -43,4 +46,17 @@ pub(crate) fn within(least: f64, most: f64) -> ValueParser {
 pub(crate) fn name_of(choice: impl ValueEnum) -> String {
     let value = choice.to_possible_value().unwrap_or_default();
     value.get_name().to_owned()
+}
+
+/// Returns the value that a node takes for the flag `name`, if it is among `flags`.
+pub(crate) fn last_value<'f>(flags: &'f [String], name: &str) -> Option<&'f str> {
+    let values =
+        flags
+            .iter()
+            .enumerate()
+            .filter_map(|(at, flag)| match flag.strip_prefix(name)? {
+                "" => flags.get(at + 1).map(String::as_str),
+                rest => rest.strip_prefix('='),
+            });
+    values.last()
 }

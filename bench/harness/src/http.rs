@@ -23,6 +23,7 @@ pub async fn get(endpoint: &str, path: &str) -> Result<(u16, String), String> {
 pub struct Metrics {
     endpoint: String,
     samples: BTreeMap<String, f64>,
+    page: String,
 }
 
 impl Metrics {
@@ -30,9 +31,27 @@ impl Metrics {
     pub async fn read(endpoint: &str) -> Result<Self, Error> {
         let page = get(endpoint, "/metrics").await;
         let (_, page) = page.map_err(|what| Error::failed(endpoint, what))?;
-        Ok(Self {
+        Ok(Self::parse(endpoint, page))
+    }
+
+    /// Parses a page in Prometheus' text format.
+    pub fn parse(endpoint: &str, page: String) -> Self {
+        Self {
             endpoint: endpoint.to_owned(),
             samples: samples(&page),
+            page,
+        }
+    }
+
+    /// Returns the labels of each sample of a metric. Their values must not have quotes.
+    pub fn labels(&self, name: &str) -> impl Iterator<Item = BTreeMap<&str, &str>> {
+        self.page.lines().filter_map(move |line| {
+            let (labels, _) = line
+                .strip_prefix(name)?
+                .strip_prefix('{')?
+                .rsplit_once("\"}")?;
+            let pairs = labels.split("\",").filter_map(|it| it.split_once("=\""));
+            Some(pairs.collect())
         })
     }
 
@@ -117,6 +136,14 @@ mod tests {
         assert_eq!(samples["x_count"], 3.0);
         assert_eq!(samples["k"], 3.0);
         assert_eq!(samples.len(), 3);
+    }
+
+    #[test]
+    fn the_labels_of_a_metric_are_parsed_for_each_sample() {
+        let page = "k{a=\"1,2\",b=\"\"} 1\nk2{a=\"3\"} 1\nk{a=\"4\"} 2\n";
+        let metrics = Metrics::parse("", page.to_owned());
+        let expected = [[("a", "1,2"), ("b", "")].into(), [("a", "4")].into()];
+        assert_eq!(Vec::from_iter(metrics.labels("k")), expected);
     }
 
     #[test]

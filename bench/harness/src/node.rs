@@ -11,13 +11,16 @@ impl NodeProcess {
     /// Returns a command that does not inherit the environment variables that configure a node.
     pub fn command(program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
-        for (name, _) in std::env::vars_os() {
-            let name = name.to_string_lossy();
-            if name.starts_with("VARVE_") || name.starts_with("ETCD_") {
-                command.env_remove(&*name);
-            }
+        for name in Self::variables() {
+            command.env_remove(name);
         }
         command
+    }
+
+    /// Returns the names of this process's environment variables that would configure a node.
+    pub fn variables() -> impl Iterator<Item = String> {
+        let names = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
+        names.filter(|name| name.starts_with("VARVE_") || name.starts_with("ETCD_"))
     }
 }
 

@@ -72,7 +72,7 @@ pub(crate) fn warnings(command: &str, matches: &ArgMatches) -> Vec<String> {
         }
     }
     if command == "load" && !is_given(&"nodes") {
-        let flags = "varve varve-etcd etcd varve-arg etcd-arg dir keep memory-mib";
+        let flags = "varve varve-etcd etcd varve-arg etcd-arg dir keep memory-mib profile";
         warn(flags, "on a running cluster: add --nodes");
     }
     warnings

@@ -3,10 +3,11 @@
 mod help;
 mod idle_flags;
 
+use std::sync::atomic::Ordering;
+
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
-use itertools::Itertools;
 use varve_harness::Result;
 use varve_harness::warnings::warn;
 
@@ -30,12 +31,13 @@ use crate::commands::phases::{self, PhasesArgs};
 use crate::commands::repeat::{self, RepeatArgs};
 use crate::commands::report::{self, ReportArgs};
 use crate::commands::soak::{self, SoakArgs};
-use crate::commands::vary::{self, Variation};
+use crate::commands::vary::{self, Experiment, Plan};
 use crate::commands::watch::args::WatchLoadArgs;
 use crate::commands::{engines, leases, watch};
 use crate::output::origin;
-use crate::output::results::OutputArgs;
-use crate::usage::require;
+use crate::plot;
+
+const BARE_PLOTS: &str = "bare-plots";
 
 /// Measures Varve and etcd under load, and checks every answer.
 #[derive(Debug, Parser)]
@@ -197,7 +199,19 @@ pub(crate) enum BenchCommand {
 pub(crate) fn command_line() -> clap::Command {
     let with_vary = |cli: clap::Command, name| cli.mut_subcommand(name, |it| it.arg(vary::flag()));
     let commands = vary::COMMANDS.into_iter();
-    help::arrange(commands.fold(BenchCli::command(), with_vary))
+    let cli = commands.fold(BenchCli::command(), with_vary);
+    help::arrange(cli.mut_subcommands(with_bare_plots))
+}
+
+/// Adds `--bare-plots` to a command that draws its plots itself, and not into a page.
+fn with_bare_plots(command: clap::Command) -> clap::Command {
+    let has_plots = command.get_arguments().any(|it| it.get_id() == "plots");
+    if !has_plots || ["report", "repeat"].contains(&command.get_name()) {
+        return command;
+    }
+    let help = "Leave the title, the caption and the warnings out of the plots, for a paper";
+    let flag = clap::Arg::new(BARE_PLOTS).long(BARE_PLOTS).help(help);
+    command.arg(flag.action(clap::ArgAction::SetTrue))
 }
 
 /// Parses the command line, records it for the results, warns about flags without an effect, and
@@ -208,10 +222,10 @@ pub(crate) async fn run() -> Result<bool> {
     let (name, given) = matches.subcommand().expect("clap requires one");
     let subcommand = cli.find_subcommand(name).expect("clap has found it");
     varve_harness::machine::set_origin(origin::describe(subcommand, given));
-    if let Ok(Some(variation)) = given.try_get_one::<Variation>("vary") {
-        let output = OutputArgs::from_arg_matches(given).unwrap_or_else(|error| error.exit());
-        let experiment = variation.clone().plan(subcommand, output)?;
-        check_runs(&cli, &experiment.lines)?;
+    let is_bare = matches!(given.try_get_one(BARE_PLOTS), Ok(Some(&true)));
+    plot::ARE_BARE.store(is_bare, Ordering::Relaxed);
+    if let Some(experiment) = Experiment::of(subcommand, given)? {
+        check_runs(&cli, &experiment.plan)?;
         return Box::pin(experiment.run()).await;
     }
     let mut command = BenchCommand::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -221,11 +235,14 @@ pub(crate) async fn run() -> Result<bool> {
 }
 
 /// Validates the command lines that `--vary` generated. Exits the process if one has an invalid
-/// value. Fails if the varied property does not change the workload.
-fn check_runs(cli: &clap::Command, lines: &[Vec<String>]) -> Result<()> {
+/// value. Fails if a varied property does not change the workload.
+fn check_runs(cli: &clap::Command, plan: &Plan) -> Result<()> {
     let mut workloads = Vec::new();
-    for line in lines {
-        let matches = cli.clone().no_binary_name(true).get_matches_from(line);
+    for point in &plan.points {
+        let matches = cli
+            .clone()
+            .no_binary_name(true)
+            .get_matches_from(&point.line);
         let (_, given) = matches.subcommand().expect("clap requires one");
         let mut command =
             BenchCommand::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -237,14 +254,7 @@ fn check_runs(cli: &clap::Command, lines: &[Vec<String>]) -> Result<()> {
             _ => String::new(),
         });
     }
-    let mut properties = lines
-        .iter()
-        .map(|line| line.last()?.strip_prefix("--property="));
-    let rule = "--vary: this property has no effect here. A flag overrides it, or the workload does not use it";
-    require(
-        properties.all_equal() || !workloads.iter().all_equal(),
-        rule,
-    )
+    plan.check_effects(&workloads)
 }
 
 impl BenchCommand {

@@ -3,7 +3,6 @@
 use clap::Args;
 use serde_json::{Value, json};
 use varve_harness::Result;
-use varve_harness::interrupt::unless_interrupted;
 
 use crate::drivers::system::{Program, System, TargetKind};
 use crate::output::results::OutputArgs;
@@ -12,7 +11,8 @@ use crate::output::summary;
 use crate::output::table::{Table, grouped};
 use crate::runs::cluster::SpawnArgs;
 use crate::runs::runner::Runner;
-use crate::runs::series::{self, Series};
+use crate::runs::series::{self, Series, Site};
+use crate::runs::sides::{self, Side, TurnArgs};
 use crate::runs::wal_syncs::LogActivity;
 use crate::usage::{name_of, require};
 use crate::workload::description::OpMix;
@@ -23,6 +23,7 @@ use crate::workload::shape::LoadShape;
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CompareArgs {
     /// The systems: NAME, or NAME=PATH of its program. The last one is compared with the others.
+    /// Flags for the nodes of one system may follow its name, as in "varve --disk=psync".
     #[arg(default_values = ["etcd", "varve"], value_name = "SYSTEM")]
     pub(crate) systems: Vec<System>,
     /// Compare Varve with all systems that are installed.
@@ -34,9 +35,6 @@ pub(crate) struct CompareArgs {
     /// Operations to measure, one after the other.
     #[arg(long, value_delimiter = ',', default_value = "put,get,sget")]
     pub(crate) op: Vec<OpMix>,
-    /// Number of measurements of each system, on fresh clusters and in turns. The figures are then medians.
-    #[arg(long, default_value_t = 1, conflicts_with = "sweep", value_parser = clap::value_parser!(u16).range(1..=1000))]
-    repeats: u16,
     /// Also measure one client on one connection.
     #[arg(long)]
     pub(crate) latency: bool,
@@ -44,6 +42,8 @@ pub(crate) struct CompareArgs {
     /// a port of its own.
     #[arg(long, conflicts_with = "installed")]
     tls: bool,
+    #[command(flatten)]
+    turns: TurnArgs,
     #[command(flatten)]
     pub(crate) shape: LoadShape,
     #[command(flatten)]
@@ -56,13 +56,10 @@ pub(crate) struct CompareArgs {
 
 impl CompareArgs {
     /// Describes the settings of a system, with the flags that the command line adds.
-    fn settings_of(&self, target: TargetKind) -> String {
-        let added = match target {
-            TargetKind::Varve | TargetKind::VarveEtcd => &self.spawn.varve_arg[..],
-            TargetKind::Etcd => &self.spawn.etcd_arg,
-            TargetKind::Other(_) => &[],
-        };
-        match added {
+    fn settings_of(&self, program: &Program) -> String {
+        let target = program.target;
+        let added = self.spawn.node_flags(program);
+        match added[..] {
             [] => target.settings().to_owned(),
             _ => format!("{}, except {}", target.settings(), added.join(" ")),
         }
@@ -93,13 +90,6 @@ impl CompareArgs {
     }
 }
 
-/// A system under comparison.
-struct Side {
-    program: Program,
-    loads: Vec<series::Load>,
-    repeats: Vec<Series>,
-}
-
 /// Prints the systems to compare, and returns those that support at least one of the operations.
 fn introduce(args: &CompareArgs, found: Vec<(Program, Vec<OpMix>)>) -> Vec<Side> {
     println!(
@@ -109,7 +99,7 @@ fn introduce(args: &CompareArgs, found: Vec<(Program, Vec<OpMix>)>) -> Vec<Side>
     );
     let mut sides = Vec::new();
     for (program, ops) in found {
-        let settings = args.settings_of(program.target);
+        let settings = args.settings_of(&program);
         let binary = program.binary.display();
         println!(
             "- {}: {binary} ({}); {settings}",
@@ -123,32 +113,10 @@ fn introduce(args: &CompareArgs, found: Vec<(Program, Vec<OpMix>)>) -> Vec<Side>
         }
         if !ops.is_empty() {
             let loads = series::compared(&ops, &args.shape, args.latency);
-            sides.push(Side {
-                program,
-                loads,
-                repeats: Vec::new(),
-            });
+            sides.push(Side::new(Site::Fresh(program, args.nodes), loads));
         }
     }
     sides
-}
-
-/// Measures each system once per repeat. Each repeat starts with a different system than the
-/// previous one.
-async fn measure(args: &CompareArgs, runner: &mut Runner, sides: &mut [Side]) -> Result<()> {
-    runner.spawn.has_tls = args.tls;
-    for repeat in 0..usize::from(args.repeats) {
-        for turn in 0..sides.len() {
-            let side = &mut sides[(repeat + turn) % sides.len()];
-            side.repeats.push(Series::default());
-            let series = &mut side.repeats[repeat];
-            series
-                .compare(runner, &side.program, args.nodes, &side.loads)
-                .await?;
-            runner.is_right &= series.has_synced();
-        }
-    }
-    Ok(())
 }
 
 /// Measures all systems and prints the ratios. Returns whether all of them passed every check.
@@ -157,32 +125,28 @@ pub(crate) async fn run(args: &CompareArgs) -> Result<bool> {
     let mut runner = Runner::of_load(Some(&args.spawn), &args.output, &args.shape, args.nodes)?;
     summary::print_mixes(&args.shape, &args.op);
     let mut sides = introduce(args, found);
-    let measured = unless_interrupted(measure(args, &mut runner, &mut sides)).await;
-    let mut medians: Vec<_> = sides.iter().map(|it| Series::median(&it.repeats)).collect();
-    let runs: Vec<_> = medians.iter().flat_map(|series| &series.runs).collect();
-    if args.repeats > 1 {
-        println!(
-            "\nMedians of {} repeats. Margins and intervals are those between the repeats.",
-            args.repeats
-        );
-        runner.document["medians"] = json!(runs);
+    runner.spawn.has_tls = args.tls;
+    let mut medians =
+        sides::measure(&mut runner, &mut sides, &args.turns, Series::compared).await?;
+    for series in sides.iter().flat_map(|it| &it.repeats) {
+        series.check_syncs(&mut runner);
     }
-    summary::print_runs(&runs);
-    measured?;
     if args.shape.sweep.is_none() {
-        series::plot_rates(&runner, runs, args.repeats)?;
+        let runs = medians.iter().flat_map(|series| &series.runs).collect();
+        series::plot_rates(&runner, runs, args.turns.repeats)?;
     }
-    let systems = sides.iter().map(|Side { program, repeats, .. }| {
+    let systems = sides.iter().filter_map(|Side { site, repeats, .. }| {
+        let Site::Fresh(program, _) = site else {
+            return None;
+        };
         let wal: Value = repeats.iter().flat_map(|it| &it.logs).map(LogActivity::json).collect();
-        let settings = args.settings_of(program.target);
-        json!({"target": program.name, "version": program.version(), "settings": settings, "wal": wal})
+        let settings = args.settings_of(program);
+        Some(json!({"target": program.name, "version": program.version(), "settings": settings, "wal": wal}))
     });
     runner.document["parameters"]["systems"] = systems.collect();
-    runner.document["parameters"]["repeats"] = json!(args.repeats);
     let subject = medians.pop().unwrap_or_default();
     runner.document["comparison"] = print_ratios(&subject, &medians, &sides).into();
-    // etcd's documented throughput applies only to loads with many clients.
-    for run in subject.runs.iter().filter(|run| run.clients > 1) {
+    for run in &subject.runs {
         if let Some(share) = run.against_goal() {
             println!("{} {}: {share}", run.target, run.op);
         }

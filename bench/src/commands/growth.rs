@@ -10,7 +10,7 @@ use varve_harness::machine::device_bytes_written;
 use crate::drivers::system::{Program, System, TargetKind};
 use crate::output::results::OutputArgs;
 use crate::output::summary::{self, Run};
-use crate::output::table::{Table, figure};
+use crate::output::table::{Table, grouped};
 use crate::plot::{Axis, Plot};
 use crate::runs::cluster::SpawnArgs;
 use crate::runs::runner::Runner;
@@ -89,7 +89,7 @@ pub(crate) async fn run(args: &GrowthArgs) -> Result<bool> {
         for keys in &args.sizes {
             for (program, engine) in &stores {
                 let point = measure(args, &mut runner, program, *engine, *keys).await?;
-                runner.is_right &= point.is_right;
+                runner.check_answers(program.name, point.is_right);
                 runner.keep("runs", json!(point))?;
                 points.push(point);
             }
@@ -157,22 +157,31 @@ async fn measure(
 /// Prints the table, and plots each of its figures over the size.
 fn publish(runner: &Runner, label: &str, points: &[Point]) -> Result<()> {
     let figures = "put/s,p99.9 ms,written/byte,get/s,restart s,heap MB";
+    let figures_of = |it: &Point| {
+        [
+            Some(it.puts.ops_per_sec),
+            Some(it.puts.p999_us / 1e3),
+            it.written_per_byte,
+            Some(it.gets.ops_per_sec),
+            it.restart_seconds,
+            Some(it.peak_heap_bytes as f64 / 1e6),
+        ]
+    };
     let mut table = Table::new("run,store,keys", figures);
-    let known = |figure: Option<f64>| figure.map_or("none".into(), |it| format!("{it:.1}"));
-    for it @ Point { puts, gets, .. } in points {
-        table.cell(label).cell(&it.store);
-        table.numbers(&[puts.keys.into(), puts.ops_per_sec, puts.p999_us / 1e3]);
-        table.cell(known(it.written_per_byte));
-        table.numbers(&[gets.ops_per_sec]);
-        table.cell(known(it.restart_seconds));
-        table.numbers(&[it.peak_heap_bytes as f64 / 1e6]);
+    for point in points {
+        table.cell(label).cell(&point.store);
+        table.numbers(&[point.puts.keys.into()]);
+        for figure in figures_of(point) {
+            table.cell(figure.map_or("none".into(), grouped));
+        }
     }
     table.print();
     let caption = format!("One run for each point. {}", runner.caption());
-    for (column, name) in (3..).zip(figures.split(',')) {
+    for (column, name) in figures.split(',').enumerate() {
         let mut plot = Plot::curves(name, &caption, Axis::log("keys"), Axis::linear(name));
-        for (point, row) in points.iter().zip(&table.rows[1..]) {
-            plot.add(&point.store, point.puts.keys.into(), figure(&row[column]));
+        for point in points {
+            let figure = figures_of(point)[column].unwrap_or(f64::NAN);
+            plot.add(&point.store, point.puts.keys.into(), figure);
         }
         runner.plot(name, &plot)?;
     }

@@ -19,7 +19,7 @@ use crate::output::statistics::Ratio;
 use crate::output::table::{Table, grouped};
 use crate::runs::cluster::SpawnArgs;
 use crate::runs::runner::Runner;
-use crate::runs::series::{self, Load, Series};
+use crate::runs::series::{self, Load, Series, Site};
 use crate::usage::{require, some, some_time};
 use crate::workload::description::OpMix;
 use crate::workload::shape::LoadShape;
@@ -112,13 +112,14 @@ pub(crate) async fn run(args: &KubernetesArgs) -> Result<bool> {
     let figures = "etcd,varve-etcd,ratio,ratio interval";
     let mut table = Table::new("load,clients,figure", figures);
     for loads in &parts {
-        let mut sides = [Series::default(), Series::default()];
+        let mut sides = [Series::compared(), Series::compared()];
         for (side, program) in sides.iter_mut().zip(&programs) {
-            unless_interrupted(side.compare(&mut runner, program, args.nodes, loads)).await?;
+            let site = Site::Fresh(program.clone(), args.nodes);
+            unless_interrupted(side.measure(&mut runner, &site, loads)).await?;
         }
         // Only Varve's syncs are checked: a single etcd before 3.5.5 replies before its sync
         // completes, which only makes it faster.
-        runner.is_right &= sides[1].has_synced();
+        sides[1].check_syncs(&mut runner);
         for [varve, etcd] in sides[1].pairs(&sides[0]) {
             let rates = [etcd, varve].map(|run| run.ops_per_sec);
             let Ratio { low, high, .. } = varve.ratio_to(etcd);

@@ -2,16 +2,15 @@
 
 use clap::Args;
 use serde_json::json;
-use varve_harness::interrupt::unless_interrupted;
-use varve_harness::{Error, Result};
+use varve_harness::Result;
 
-use crate::drivers::system::System;
+use crate::drivers::system::{System, TargetKind};
 use crate::output::results::OutputArgs;
 use crate::output::summary;
 use crate::runs::cluster::SpawnArgs;
 use crate::runs::runner::Runner;
-use crate::runs::series::Series;
-use crate::runs::session::LoadSession;
+use crate::runs::series::{Series, Site};
+use crate::runs::sides::{self, Side, TurnArgs};
 use crate::usage::require;
 use crate::workload::description::OpMix;
 use crate::workload::properties::WorkloadArgs;
@@ -24,6 +23,7 @@ pub(crate) struct LoadArgs {
     #[arg(long, value_enum, value_delimiter = ',', default_value = "put")]
     pub(crate) op: Vec<OpMix>,
     /// The system: varve, varve-etcd, etcd, redis, nats or zookeeper, or NAME=PATH of its program.
+    /// Flags for its nodes may follow, as in "varve --disk=psync".
     #[arg(default_value = "varve")]
     system: System,
     /// The system as a flag, for scripts that add it to a list of flags.
@@ -35,6 +35,8 @@ pub(crate) struct LoadArgs {
     /// Start this many nodes in a temporary folder, and stop them at the end.
     #[arg(long, conflicts_with = "endpoints")]
     nodes: Option<usize>,
+    #[command(flatten)]
+    turns: TurnArgs,
     #[command(flatten)]
     pub(crate) shape: LoadShape,
     #[command(flatten)]
@@ -51,11 +53,9 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<bool> {
     let system = args.target.as_ref().unwrap_or(&args.system);
     let shape = &args.shape;
     system.target.check(&args.op, shape)?;
-    if system.binary.is_some() && args.nodes.is_none() {
-        return Err(Error::Usage(
-            "NAME=PATH starts a program: add --nodes".into(),
-        ));
-    }
+    let starts_nodes = system.binary.is_some() || !system.flags.is_empty();
+    let rule = "a path or a flag after the system's name is for a new cluster: add --nodes";
+    require(args.nodes.is_some() || !starts_nodes, rule)?;
     let rule = "--cloud, --rtt, --sync-time, --disk-rate and --disk-iops cannot act on a running \
         cluster: add --nodes";
     require(
@@ -63,30 +63,27 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<bool> {
         rule,
     )?;
     let spawn = args.nodes.map(|_| &args.spawn);
-    let mut members = args.endpoints.clone();
-    let nodes = args.nodes.unwrap_or(members.len());
+    let nodes = args.nodes.unwrap_or(args.endpoints.len());
+    let site = match spawn {
+        Some(spawn) => Site::Fresh(spawn.find(system)?, nodes),
+        None => Site::Running(system.target, args.endpoints.clone()),
+    };
     let mut runner = Runner::of_load(spawn, &args.output, shape, nodes)?;
     summary::print_mixes(shape, &args.op);
     runner.document["parameters"]["target"] = json!(system.target.name());
     runner.document["parameters"]["spawned"] = json!(spawn.is_some());
-    let mut series = Series::default();
-    let measured = async {
-        let mut cluster = None;
-        if let Some(spawn) = spawn {
-            let started = runner.start(&spawn.find(system)?, nodes).await?;
-            members = cluster.insert(started).endpoints();
-        }
-        let session = LoadSession::open(system.target, members, shape, cluster.is_some()).await?;
-        let loads: Vec<_> = args.op.iter().map(|op| (*op, shape.clone())).collect();
-        series.measure(&mut runner, session, cluster, &loads).await
-    };
-    let measured = unless_interrupted(measured).await;
-    summary::print_runs(&Vec::from_iter(&series.runs));
-    measured?;
+    let loads = args.op.iter().map(|op| (*op, shape.clone())).collect();
+    let sides = &mut [Side::new(site, loads)];
+    let medians = sides::measure(&mut runner, sides, &args.turns, Series::default).await?;
     // etcd is exempt from the sync check: before 3.5.5, a single-member etcd replies before its
     // sync completes.
-    runner.is_right &= series.has_synced() || system.target.name() == "etcd";
-    for run in &series.runs {
+    if system.target != TargetKind::Etcd {
+        sides[0]
+            .repeats
+            .iter()
+            .for_each(|it| it.check_syncs(&mut runner));
+    }
+    for run in &medians[0].runs {
         if let Some(share) = run.against_goal() {
             println!("{}: {share}", run.op);
         }

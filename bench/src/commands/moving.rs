@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Child, ExitStatus};
 use std::time::Instant;
 
 use clap::Args;
@@ -10,6 +10,7 @@ use serde_json::json;
 use tokio::time::sleep;
 use varve_harness::interrupt::unless_interrupted;
 use varve_harness::member::node_name;
+use varve_harness::node::NodeProcess;
 use varve_harness::process::{node_failed, start_logged};
 use varve_harness::slow_disk::{DiskModel, Writes};
 use varve_harness::{Error, Result};
@@ -69,8 +70,7 @@ pub(crate) async fn run(args: &MoveArgs) -> Result<bool> {
     }
     table.print();
     for problem in traffic.problems.take() {
-        eprintln!("varve-bench: {problem}");
-        runner.is_right = false;
+        runner.fail(problem);
     }
     runner.keep("tables", json!(table.rows))?;
     runner.finish()
@@ -158,7 +158,7 @@ impl Site {
     fn start(&self, host: usize, name: &str) -> Result<Step> {
         let folder = self.cluster.path().join(node_name(host));
         let log = folder.with_extension(format!("{name}.log"));
-        let mut command = Command::new(&self.varve.binary);
+        let mut command = NodeProcess::command(&self.varve.binary);
         command.args(["move", name, "--endpoints", &self.cluster.endpoints()[host]]);
         if name != "switch" {
             command.arg("--data-dir").arg(folder);

@@ -19,7 +19,7 @@ use varve_harness::http::authority;
 
 use super::chore::{Chore, ChorePage, LEASE_SECONDS, Notice};
 use super::wire::Answers;
-use crate::workload::keys::KEYS_END;
+use crate::workload::keys::keys_end;
 use crate::workload::operation::{LoadOp, OpKind, OpReply, RangeEntry};
 
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
@@ -242,7 +242,10 @@ pub(super) fn call_of(op: &LoadOp<'_>) -> (&'static str, Bytes) {
     match op.kind {
         OpKind::Put { .. } => (PUT, put_request(op.key, op.value)),
         OpKind::Get { serializable } => (RANGE, range_request(op.key, b"", 0, serializable)),
-        OpKind::Range { limit } => (RANGE, range_request(op.key, KEYS_END, limit.into(), false)),
+        OpKind::Range { limit } => (
+            RANGE,
+            range_request(op.key, &keys_end(op.key), limit.into(), false),
+        ),
         OpKind::Update { expected } => (TXN, update_request(op.key, op.value, expected)),
         OpKind::Delete => (DELETE_RANGE, delete_request(op.key, b"")),
         OpKind::Scripted => unreachable!("scripts speak the binary protocol"),

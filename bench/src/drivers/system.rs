@@ -11,6 +11,7 @@ use super::peer::PeerSystem;
 use super::{nats, redis, zookeeper};
 use crate::usage::{name_of, require};
 use crate::workload::description::{Class, Description, OpMix};
+use crate::workload::keys::KEY_PREFIX;
 use crate::workload::shape::{LoadShape, Protocol};
 
 /// A system under test.
@@ -108,6 +109,8 @@ impl TargetKind {
             let rule = format!("--op {op} needs --protocol own");
             require(is_simple || shape.protocol == Protocol::Own, &rule)?;
         }
+        let rule = "--prefix is only for Varve and etcd";
+        require(self.speaks_etcd() || shape.prefix.0 == KEY_PREFIX, rule)?;
         shape.check()
     }
 
@@ -129,17 +132,22 @@ impl TargetKind {
     }
 }
 
-/// A system on the command line: `NAME`, or `NAME=PATH` of its program.
+/// A system on the command line: `NAME`, or `NAME=PATH` of its program, and then any flags for its
+/// nodes.
 #[derive(Debug, Clone)]
 pub(crate) struct System {
     pub(crate) target: TargetKind,
     pub(crate) binary: Option<PathBuf>,
+    pub(crate) flags: Vec<String>,
 }
 
 impl From<TargetKind> for System {
     fn from(target: TargetKind) -> Self {
-        let binary = None;
-        Self { target, binary }
+        Self {
+            target,
+            binary: None,
+            flags: Vec::new(),
+        }
     }
 }
 
@@ -147,13 +155,23 @@ impl std::str::FromStr for System {
     type Err = String;
 
     fn from_str(text: &str) -> std::result::Result<Self, String> {
-        let mut parts = text.splitn(2, '=');
+        // A path may have spaces, so the flags begin at the first word with two dashes.
+        let (program, flags) = text.split_at(text.find(" --").unwrap_or(text.len()));
+        let flags = Vec::from_iter(flags.split_whitespace().map(str::to_owned));
+        let mut parts = program.trim_end().splitn(2, '=');
         let name = parts.next();
         let binary = parts.next().map(PathBuf::from);
         let names: Vec<_> = TargetKind::ALL.iter().map(|it| it.name()).collect();
         let found = TargetKind::ALL.iter().find(|it| Some(it.name()) == name);
         let target = *found.ok_or(format!("expected one of {}", names.join(", ")))?;
-        Ok(Self { target, binary })
+        if !target.speaks_etcd() && !flags.is_empty() {
+            return Err("only Varve and etcd take flags".to_owned());
+        }
+        Ok(Self {
+            target,
+            binary,
+            flags,
+        })
     }
 }
 
@@ -164,6 +182,8 @@ pub(crate) struct Program {
     pub(crate) binary: PathBuf,
     /// The program's name in tables, plots and JSON.
     pub(crate) name: &'static str,
+    /// The flags that only the nodes of this program get.
+    pub(crate) flags: Vec<String>,
 }
 
 impl Program {
@@ -172,6 +192,7 @@ impl Program {
             target,
             binary,
             name: target.name(),
+            flags: Vec::new(),
         }
     }
 

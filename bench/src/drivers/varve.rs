@@ -17,7 +17,7 @@ use super::chore::{Chore, ChorePage, LEASE_SECONDS, Notice};
 use super::stream::open;
 use super::wire::{Answers, UNSUPPORTED, Wire};
 use crate::tuning::DIAL_TIMEOUT;
-use crate::workload::keys::KEYS_END;
+use crate::workload::keys::keys_end;
 use crate::workload::operation::{LoadOp, OpKind, OpReply, RangeEntry};
 
 /// The request id for administrative requests, which are not part of the measured load.
@@ -132,7 +132,9 @@ impl Wire for VarveLink {
         match op.kind {
             OpKind::Put { .. } => self.raw.queue_put(id, op.key, op.value),
             OpKind::Get { serializable } => self.raw.queue_get(id, op.key, serializable),
-            OpKind::Range { limit } => self.raw.queue(id, &range(op.key, KEYS_END, limit.into())),
+            OpKind::Range { limit } => self
+                .raw
+                .queue(id, &range(op.key, &keys_end(op.key), limit.into())),
             OpKind::Delete => self.raw.queue(
                 id,
                 &Request::DeleteRange(DeleteRangeRequest::new(op.key, b"")),

@@ -25,6 +25,7 @@ use varve_harness::{Error, Result};
 use crate::drivers::LoadLink;
 use crate::drivers::script::SharedScript;
 use crate::drivers::system::TargetKind;
+use crate::host::noise::with_cpu_time;
 use crate::tuning::{
     CONNECT_TIMEOUT, FILL_TIMEOUT, RETRY_BACKOFF, STOPPED_PHASE_TIMEOUT, WORKER_POLL_INTERVAL,
 };
@@ -213,8 +214,14 @@ impl LoadPhase {
         let runtime = runtime.map_err(Error::io("start runtime", Path::new("load")))?;
         let worker = Rc::new(RefCell::new(worker));
         // Dropping the set cancels its tasks, which releases their references to the worker.
-        LocalSet::new().block_on(&runtime, self.run_connections(thread, &worker, barrier))?;
+        let run =
+            || LocalSet::new().block_on(&runtime, self.run_connections(thread, &worker, barrier));
+        let started = Instant::now();
+        let (result, cpu_time) = with_cpu_time(run);
+        result?;
         let mut worker = Rc::into_inner(worker).ok_or_else(thread_died)?.into_inner();
+        worker.counts.cpu_time = cpu_time;
+        worker.counts.busy_share = cpu_time.div_duration_f64(started.elapsed());
         worker.finish();
         Ok(worker)
     }

@@ -20,7 +20,7 @@ use crate::drivers::system::TargetKind;
 use crate::drivers::{Admin, Chore};
 use crate::tuning::VERIFY_PAGE_TIMEOUT;
 use crate::workload::choice::KnownKeys;
-use crate::workload::keys::{KEY_PREFIX, KEYS_END, KeySpace};
+use crate::workload::keys::{KeySpace, keys_end};
 use crate::workload::ledger::{DELETION, KeyRecord, Ledger};
 use crate::workload::value::{self, ValueSize};
 
@@ -47,7 +47,7 @@ impl Baseline {
         space: KeySpace,
     ) -> Result<Self> {
         let mut versions = Vec::new();
-        let revision = scan(target, endpoint, value_size, |kv| {
+        let revision = scan(target, endpoint, space.prefix, value_size, |kv| {
             versions.extend(space.number(&kv.key).map(|key| (key, kv.version)));
         })
         .await?;
@@ -116,7 +116,8 @@ pub(crate) async fn verify(
             next: Some(0),
             verdict: &mut verdict,
         };
-        let scanned = scan(target, endpoint, value_size, |kv| checker.visit(kv));
+        let prefix = ledger.space().prefix;
+        let scanned = scan(target, endpoint, prefix, value_size, |kv| checker.visit(kv));
         match scanned.await.map(|revision| checker.end(revision)) {
             Ok(()) => verdict.members += 1,
             // An unreachable member is only reported, because it may be down on purpose. The other
@@ -251,14 +252,16 @@ fn page_keys(value_size: ValueSize) -> usize {
 async fn scan(
     target: TargetKind,
     endpoint: &str,
+    prefix: &[u8],
     value_size: ValueSize,
     mut visit: impl FnMut(&KeyValue),
 ) -> Result<i64> {
     let limit = page_keys(value_size) as i64;
-    let mut from = KEY_PREFIX.to_vec();
+    let mut from = prefix.to_vec();
+    let end = keys_end(prefix);
     let mut admin = Admin::connect(target, endpoint).await?;
     loop {
-        let range = admin.perform(Chore::Range(&from, KEYS_END, limit));
+        let range = admin.perform(Chore::Range(&from, &end, limit));
         let page = tokio::time::timeout(VERIFY_PAGE_TIMEOUT, range).await;
         let page = page.map_err(|_| Error::failed(endpoint, "no answer to a range"))??;
         for kv in &page.kvs {

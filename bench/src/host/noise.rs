@@ -1,5 +1,6 @@
 //! The kernel's counters of processes, and the load of other programs during a measurement.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
@@ -19,6 +20,24 @@ const USER_TICKS_WITH_CHILDREN: &[usize] = &[11, 13];
 /// Returns the sum of some counters of a process, or 0 if it is gone.
 pub(crate) fn process_stat(pid: u32, columns: &[usize]) -> u64 {
     sum(&format!("/proc/{pid}/stat"), columns)
+}
+
+/// Returns the CPU time of the living threads of some processes, in ticks by their names. The
+/// threads of a pool count together, so a number at the end of a name is left out.
+pub(crate) fn ticks_by_thread_name(pids: &[u32]) -> BTreeMap<String, u64> {
+    let mut ticks = BTreeMap::new();
+    let folders = pids
+        .iter()
+        .flat_map(|pid| std::fs::read_dir(format!("/proc/{pid}/task")));
+    for thread in folders.flatten().flatten() {
+        let thread = thread.path().display().to_string();
+        if let Ok(name) = std::fs::read_to_string(format!("{thread}/comm")) {
+            let name = name.trim_end_matches(|it: char| it.is_ascii_digit() || "-\n".contains(it));
+            *ticks.entry(name.to_owned()).or_default() +=
+                sum(&format!("{thread}/stat"), BUSY_TICKS);
+        }
+    }
+    ticks
 }
 
 /// Returns the CPU time of all threads of this process so far.

@@ -3,8 +3,8 @@
 
 use serde_json::Value;
 
-use crate::output::summary;
 use crate::output::table::grouped;
+use crate::output::yardstick;
 use crate::plot::{Axis, Estimate, Plot};
 use crate::workload::corpus::Corpus;
 
@@ -129,6 +129,6 @@ pub(crate) fn sweep(runs: &[&Value], machine: &str) -> Plot {
 /// Adds the throughput that etcd's documentation promises to a bar chart of writes.
 pub(crate) fn add_yardstick(plot: &mut Plot) {
     if !plot.is_empty() {
-        plot.add_bar("etcd's docs", "", summary::FLOOR_OPS_PER_SEC);
+        plot.add_bar("etcd's docs", "", yardstick::WRITES_PER_SEC);
     }
 }

@@ -9,6 +9,7 @@ use varve_engine::engines::registry;
 use varve_harness::machine::Machine;
 
 use crate::host::file_hash::hash_of;
+use crate::usage::last_value;
 
 /// Environment variables that affect a measurement.
 pub(crate) const VARIABLES: [&str; 4] = [
@@ -61,14 +62,12 @@ fn flags(command: &clap::Command, matches: &ArgMatches) -> Map<String, Value> {
 /// Returns the engine of the nodes that this command starts.
 fn node_engine(arguments: &[String]) -> String {
     let mut words = arguments.iter().map(String::as_str);
-    let mut flags = std::iter::from_fn(|| match words.next()? {
+    let flags = std::iter::from_fn(|| match words.next()? {
         "--varve-arg" => Some(words.next()),
         word => Some(word.strip_prefix("--varve-arg=")),
-    })
-    .flatten();
-    let flag = flags.find(|it| *it == "--engine" || it.starts_with("--engine="));
-    let given = flag.and_then(|it| it.strip_prefix("--engine=").or(flags.next()));
-    let given = given.map(str::to_owned);
+    });
+    let flags = Vec::from_iter(flags.flatten().map(str::to_owned));
+    let given = last_value(&flags, "--engine").map(str::to_owned);
     let given = given.or_else(|| std::env::var("VARVE_ENGINE").ok());
     given.unwrap_or_else(|| registry::default_name().to_owned())
 }
@@ -101,6 +100,10 @@ mod tests {
         for (line, engine) in [
             ("load --varve-arg=--engine=lmdb:a=1 --nodes 1", "lmdb:a=1"),
             ("load --varve-arg --engine --varve-arg redb", "redb"),
+            (
+                "load --varve-arg=--engine=redb --varve-arg=--engine=lmdb",
+                "lmdb",
+            ),
             ("load --varve-arg=--disk=psync", "btree"),
         ] {
             assert_eq!(node_engine(&words(line)), engine);

@@ -1,25 +1,25 @@
 //! The summary of a run of the load generator, as tables and as JSON.
 
+use std::collections::BTreeMap;
+
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use serde_json::{Value, json};
 use varve_harness::machine::commit;
 
 use crate::generator::verify::Verification;
+use crate::output::costs::Costs;
 use crate::output::statistics::{Confidence, Estimate, Ratio, mean_with_margin, median};
 use crate::output::table::{Table, grouped};
+use crate::output::yardstick::Yardstick;
 use crate::tuning::MIN_PRINTED_STALL;
 use crate::usage::name_of;
 use crate::workload::counts::{Counts, MemberCounts, latency_histogram};
 use crate::workload::description::{Class, OpMix};
-use crate::workload::shape::{LoadShape, Spread};
+use crate::workload::shape::{LoadShape, Protocol, Spread};
 use crate::workload::sweep::{KEEPS_UP, LATE_MICROS};
 use crate::workload::timeline::Timeline;
 use crate::workload::value::ValueSize;
-
-/// The minimum throughput that a run should reach, in operations per second. It is the rate that etcd's
-/// documentation promises.
-pub(crate) const FLOOR_OPS_PER_SEC: f64 = 10_000.0;
 
 /// One measured phase. The field names are those of the JSON.
 #[derive(Debug, Clone, Serialize)]
@@ -54,6 +54,13 @@ pub(crate) struct Run {
     /// The results of each member that had clients, if the load was spread over a cluster.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     members: Vec<MemberReport>,
+    /// The settings of log and store by their flags, as the nodes report them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) node_settings: BTreeMap<String, String>,
+    pub(crate) costs: Costs,
+    /// The comparison with etcd's documented throughput, once [`Run::judge`] has made it.
+    #[serde(flatten)]
+    pub(crate) yardstick: Option<Yardstick>,
 }
 
 /// The answers of one member in a run. The field names are those of the JSON.
@@ -201,7 +208,10 @@ impl Run {
             target,
             nodes,
             op: name_of(op),
-            conns: shape.conns,
+            conns: match shape.protocol {
+                Protocol::Own => shape.conns,
+                Protocol::Json => shape.clients,
+            },
             clients: shape.clients,
             value_size: shape.value_size,
             keys: shape.keys,
@@ -224,6 +234,9 @@ impl Run {
                     .is_none_or(|limit| quantile(0.99) <= limit.as_micros() as f64),
             operations,
             members: members.collect(),
+            node_settings: BTreeMap::new(),
+            costs: Costs::default(),
+            yardstick: None,
         }
     }
 
@@ -243,9 +256,22 @@ impl Run {
         middle.p50_us = of(|it| it.p50_us);
         middle.p99_us = of(|it| it.p99_us);
         middle.p999_us = of(|it| it.p999_us);
-        middle.cpu_us_per_op = Some(of(|it| it.cpu_us_per_op.unwrap_or(0.0)));
+        let cpu = Estimate::of(repeats.iter().filter_map(|it| it.cpu_us_per_op));
+        middle.cpu_us_per_op = cpu.map(|it| it.median);
+        middle.keeps_up = repeats.iter().all(|it| it.keeps_up);
+        let verdicts: Option<Vec<_>> = repeats.iter().map(|it| it.yardstick).collect();
+        middle.yardstick = verdicts.and_then(|all| Yardstick::median(&all));
         middle.errors = repeats.iter().map(|it| it.errors).sum();
         middle
+    }
+
+    /// Returns the name of the run among those of its command.
+    pub(crate) fn label(&self) -> String {
+        let label = format!("{} {}, {} clients", self.target, self.op, self.clients);
+        match self.rate {
+            0.0 => label,
+            rate => format!("{label}, {} a second", grouped(rate)),
+        }
     }
 
     /// Returns this run's throughput as a multiple of that of `other`, with the margins of both
@@ -254,35 +280,30 @@ impl Run {
         Ratio::of_runs([other, self].map(|run| (run.ops_per_sec, run.margin_percent)))
     }
 
-    /// Returns the bounds of the 95 % confidence interval of the throughput.
-    fn rate_interval(&self) -> [f64; 2] {
-        let margin = self.margin_percent / 100.0;
-        [(1.0 - margin).max(0.0), 1.0 + margin].map(|share| self.ops_per_sec * share)
+    /// Compares the throughput with etcd's documented one, if many clients did nothing but write at
+    /// full speed. The caller has checked that the writes are durable, and that all answers are right.
+    pub(crate) fn judge(&mut self) {
+        let is_write = |it: &OpReport| {
+            [Class::Update, Class::Insert]
+                .map(Class::name)
+                .contains(&it.name)
+        };
+        let only_writes = self.op == name_of(OpMix::Txn) || self.operations.iter().all(is_write);
+        if only_writes && self.ops > 0 && self.rate == 0.0 && self.clients > 1 {
+            // A transaction whose compare fails only reads.
+            let writes = self.ops_per_sec * (1.0 - self.conflict_percent / 100.0);
+            self.yardstick = Some(Yardstick::of(writes, self.margin_percent));
+        }
     }
 
     /// Describes the throughput as a fraction of the requested rate, or else of etcd's documented
-    /// rate. Returns `None` for range reads without a requested rate, because etcd's rate is for
-    /// single keys.
+    /// one. Returns `None` if neither applies.
     pub(crate) fn against_goal(&self) -> Option<String> {
         if self.rate > 0.0 {
             let percent = self.ops_per_sec / self.rate * 100.0;
             return Some(format!("{percent:.1} % of {} ops/s", grouped(self.rate)));
         }
-        if self
-            .operations
-            .iter()
-            .any(|it| it.name == Class::Scan.name())
-        {
-            return None;
-        }
-        let factor = self.ops_per_sec / FLOOR_OPS_PER_SEC;
-        let [low, high] = self.rate_interval().map(|rate| rate / FLOOR_OPS_PER_SEC);
-        let verb = if factor > 1.0 { "beaten" } else { "NOT beaten" };
-        let mut line = format!("10,000 ops/s {verb}: {factor:.2} x ({low:.2}-{high:.2})");
-        if (low..=high).contains(&1.0) {
-            line += ", which is within the noise";
-        }
-        Some(line)
+        self.yardstick.map(|it| it.to_string())
     }
 }
 
@@ -319,6 +340,8 @@ pub(crate) fn parameters(shape: &LoadShape) -> Value {
         "prefill": !shape.no_prefill,
         "prefill_before_puts": shape.prefill,
         "rate": shape.rate,
+        "sweep": shape.sweep,
+        "prefix": shape.prefix.to_string(),
         "compact_every_seconds": shape.compact_every.map(|every| every.as_secs_f64()),
     })
 }
@@ -511,6 +534,9 @@ mod tests {
             keeps_up: true,
             operations: Vec::new(),
             members: Vec::new(),
+            node_settings: BTreeMap::new(),
+            costs: Costs::default(),
+            yardstick: None,
         };
         let document = document(
             &varve_harness::machine::Machine::describe(None),
@@ -543,6 +569,7 @@ mod tests {
             "margin_percent",
             "percentiles_us",
             "keeps_up",
+            "costs",
             "operations",
         ];
         promised.sort();

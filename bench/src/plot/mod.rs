@@ -22,6 +22,7 @@ mod tests;
 
 use std::ops::Range;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use varve_harness::{Error, Result};
 
@@ -104,6 +105,9 @@ pub struct Plot {
     /// A marked value of the y axis.
     limit: Option<f64>,
 }
+
+/// Whether the files of all plots leave out title, caption and warnings (`--bare-plots`).
+pub(crate) static ARE_BARE: AtomicBool = AtomicBool::new(false);
 
 impl Plot {
     /// Starts a plot of curves. The caption names the settings, and the meaning of the error bars.
@@ -215,7 +219,11 @@ impl Plot {
     /// Writes `NAME.svg`, `NAME.pdf` and `NAME.csv` into `folder`, and creates it if necessary.
     pub fn save(&self, folder: &Path, name: &str) -> Result<()> {
         std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
-        let drawing = layout::draw(self);
+        let drawing = if ARE_BARE.load(Ordering::Relaxed) {
+            layout::draw(&self.bare())
+        } else {
+            layout::draw(self)
+        };
         let svg = drawing.svg().into_bytes();
         let csv = self.csv().into_bytes();
         for (ending, bytes) in [("svg", svg), ("pdf", drawing.pdf()), ("csv", csv)] {
@@ -223,6 +231,16 @@ impl Plot {
             std::fs::write(&path, bytes).map_err(Error::io("write", &path))?;
         }
         Ok(())
+    }
+
+    /// Returns the plot without title, caption and warnings.
+    fn bare(&self) -> Self {
+        Self {
+            title: String::new(),
+            caption: String::new(),
+            warnings: Vec::new(),
+            ..self.clone()
+        }
     }
 
     /// Returns a distinct index into [`COLORS`] for each series.

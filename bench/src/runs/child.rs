@@ -17,6 +17,9 @@ use crate::output::results;
 use crate::tuning::CHILD_POLL_INTERVAL;
 use crate::workload::corpus::copies_of_pipes;
 
+/// An environment variable that tells a command that its parent repeats it, and computes the intervals.
+pub(crate) const ONE_OF_REPEATS: &str = "VARVE_BENCH_ONE_OF_REPEATS";
+
 /// Returns a command that starts this program.
 pub(crate) fn this_program() -> Result<Command> {
     let program = std::env::current_exe().map_err(Error::io("find", Path::new("this program")))?;

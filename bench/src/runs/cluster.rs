@@ -6,16 +6,20 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::FutureExt;
+use itertools::Itertools;
 use tempfile::TempDir;
 use varve_harness::cgroup::{self, Cgroup};
 use varve_harness::files::temporary_folder;
+use varve_harness::http::Metrics;
 use varve_harness::machine::proc_bytes;
 use varve_harness::member::{self, Member, node_name};
+use varve_harness::node::NodeProcess;
 use varve_harness::process::{NodeFlags, Signal, free_ports, start_logged, url};
 use varve_harness::profile::ProfileArgs;
 use varve_harness::proxy::Proxies;
 use varve_harness::slow_disk::{DiskControl, DiskModel, Writes};
 use varve_harness::small_disk::SmallDisk;
+use varve_harness::warnings::warn;
 use varve_harness::{Error, Result, http};
 
 use crate::drivers::peer::PeerSite;
@@ -23,11 +27,14 @@ use crate::drivers::stream::Certificates;
 use crate::drivers::system::{Program, System, TargetKind};
 use crate::drivers::{Admin, Chore, prepare};
 use crate::host::noise;
+use crate::runs::node_settings;
 use crate::tuning::{
     HEALTH_TIMEOUT, NODE_STOP_POLL_INTERVAL, NODE_STOP_TIMEOUT, PEER_GREETING_TIMEOUT,
     RECOVERY_TIMEOUT,
 };
-use crate::usage::require;
+use crate::usage::{last_value, require};
+
+const ENGINE_VARIABLE: &str = "VARVE_ENGINE";
 
 /// Options for nodes that this program starts.
 #[derive(Debug, Clone, Default, Args)]
@@ -79,9 +86,23 @@ pub(crate) struct SpawnArgs {
 }
 
 impl SpawnArgs {
-    fn names_engine(&self) -> bool {
-        let is_engine = |flag: &String| flag.split('=').next() == Some("--engine");
-        self.varve_arg.iter().any(is_engine) || std::env::var_os("VARVE_ENGINE").is_some()
+    /// Returns the flags that the nodes of a program get beside the usual ones. `VARVE_ENGINE` is
+    /// the only environment variable that reaches a node, and it does so as a flag.
+    pub(crate) fn node_flags(&self, program: &Program) -> Vec<String> {
+        match program.target {
+            TargetKind::Varve | TargetKind::VarveEtcd => {
+                let mut flags = [&self.varve_arg[..], &program.flags].concat();
+                if last_value(&flags, "--engine").is_none() {
+                    let engine = std::env::var(ENGINE_VARIABLE)
+                        .ok()
+                        .filter(|it| !it.is_empty());
+                    flags.extend(engine.map(|it| format!("--engine={it}")));
+                }
+                flags
+            }
+            TargetKind::Etcd => [&self.etcd_arg[..], &program.flags].concat(),
+            TargetKind::Other(_) => Vec::new(),
+        }
     }
 
     /// Finds the program of a system: the path after its name, the path in a flag, or the installed
@@ -95,7 +116,10 @@ impl SpawnArgs {
             TargetKind::Other(_) => None,
         });
         let binary = given.map_or_else(|| target.installed(), Ok)?;
-        Ok(Program::new(target, binary))
+        Ok(Program {
+            flags: system.flags.clone(),
+            ..Program::new(target, binary)
+        })
     }
 
     /// Finds all programs as [`Self::find_all`] does. Fails if a system has no gRPC.
@@ -179,7 +203,30 @@ impl Cluster {
         cluster.add_ports(count)?;
         (0..count).try_for_each(|_| cluster.add_node("new"))?;
         cluster.wait_healthy(HEALTH_TIMEOUT).await?;
+        cluster.check_settings().await?;
         Ok(cluster)
+    }
+
+    /// Compares the settings with which the nodes run with those that the user has asked for.
+    async fn check_settings(&self) -> Result<()> {
+        let Program { name, target, .. } = self.program;
+        let is_own = |it: &str| it == ENGINE_VARIABLE || it.starts_with("VARVE_BENCH_");
+        let ignored = NodeProcess::variables().filter(|it| !is_own(it)).join(", ");
+        if target.speaks_etcd() && !ignored.is_empty() {
+            warn(format!(
+                "the nodes do not get {ignored} from the environment: give flags with --varve-arg or --etcd-arg"
+            ));
+        }
+        if matches!(target, TargetKind::Varve | TargetKind::VarveEtcd) {
+            for endpoint in self.plain_endpoints() {
+                node_settings::check(name, &self.flags(), &Metrics::read(&endpoint).await?)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn flags(&self) -> Vec<String> {
+        self.args.node_flags(&self.program)
     }
 
     /// Adds a learner, and starts it with an empty directory. Returns its endpoint at once.
@@ -227,24 +274,24 @@ impl Cluster {
         let small_disk = self.small_disks.get(index);
         let folder = &small_disk.map_or(self.path(), SmallDisk::path).join(name);
         let mut command = cgroup::command(&self.cgroups[index], binary);
+        for name in NodeProcess::variables() {
+            command.env_remove(name);
+        }
         command.envs(self.args.preload.iter().map(|it| ("LD_PRELOAD", it)));
         // Enable `/v2` by an environment variable, because a release of etcd without that API would
         // refuse the flag.
         command.envs(self.args.serves_v2.then_some(("ETCD_ENABLE_V2", "true")));
-        let extra = match target {
-            TargetKind::Varve | TargetKind::VarveEtcd => &self.args.varve_arg,
-            TargetKind::Etcd => &self.args.etcd_arg,
-            TargetKind::Other(peer) => {
-                let site = PeerSite {
-                    index,
-                    folder,
-                    ports,
-                };
-                std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
-                (peer.configure)(&mut command, &site).map_err(Error::io("write to", folder))?;
-                return self.launch(index, || start_logged(command, log));
-            }
-        };
+        if let TargetKind::Other(peer) = target {
+            let site = PeerSite {
+                index,
+                folder,
+                ports,
+            };
+            std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
+            (peer.configure)(&mut command, &site).map_err(Error::io("write to", folder))?;
+            return self.launch(index, || start_logged(command, log));
+        }
+        let extra = &self.flags();
         let member = |at: usize| format!("{}={}", node_name(at), url(&self.advertised_peer(at)));
         let members: Vec<_> = (0..ports.len()).map(member).collect();
         let [client, peer, spare] = ports[index];
@@ -294,7 +341,8 @@ impl Cluster {
             // may use any write call. Do so even if they name the B+tree, so that comparisons are
             // fair.
             TargetKind::Varve | TargetKind::VarveEtcd => {
-                disk(Writes::ByFlags).holding_stream_writes(self.args.names_engine())
+                let names_engine = last_value(&self.flags(), "--engine").is_some();
+                disk(Writes::ByFlags).holding_stream_writes(names_engine)
             }
         }
     }
@@ -332,6 +380,11 @@ impl Cluster {
     /// Returns the id of a node's process, or 0 while it is stopped.
     pub(crate) fn pid(&self, index: usize) -> u32 {
         self.nodes[index].pid().unwrap_or(0)
+    }
+
+    /// Returns the ids of the processes of all running nodes.
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.nodes.iter().filter_map(Member::pid).collect()
     }
 
     /// Returns the largest memory use of any node, excluding mapped files.
@@ -508,6 +561,24 @@ mod tests {
         let programs = SpawnArgs::default().find_all(&systems).unwrap();
         let names: Vec<_> = programs.iter().map(|it| it.name).collect();
         assert_eq!(names, ["varve-1", "etcd", "varve-2"]);
+    }
+
+    #[test]
+    fn the_flags_of_one_system_follow_those_of_all() {
+        let args = SpawnArgs {
+            varve_arg: vec!["--engine=btree".to_owned()],
+            ..SpawnArgs::default()
+        };
+        let system = "varve=my builds/varve --disk=psync --workers 1"
+            .parse()
+            .unwrap();
+        let program = args.find(&system).unwrap();
+        assert_eq!(program.binary, Path::new("my builds/varve"));
+        assert_eq!(
+            args.node_flags(&program),
+            ["--engine=btree", "--disk=psync", "--workers", "1"]
+        );
+        assert!("redis --save".parse::<System>().is_err());
     }
 
     #[tokio::test]

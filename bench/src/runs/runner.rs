@@ -16,23 +16,31 @@ use crate::drivers::system::Program;
 use crate::host::noise::{BUSY_CORES, Neighbours};
 use crate::output::figures;
 use crate::output::results::{OutputArgs, ResultFile};
-use crate::output::summary::{self, FLOOR_OPS_PER_SEC, Run};
+use crate::output::summary::{self, Run};
 use crate::output::table::Table;
+use crate::output::yardstick;
 use crate::plot::Plot;
 use crate::runs::cluster::{Cluster, SpawnArgs};
+use crate::runs::flame::Profiler;
+use crate::usage::ERROR_PREFIX;
 use crate::workload::shape::LoadShape;
 
 /// Threshold of a rate's 95 % margin of error, in percent, above which it gets a warning.
 const NOISY_PERCENT: f64 = 10.0;
+/// Threshold of the share of its time in which a thread of the generator ran, above which the generator
+/// may have limited the throughput.
+const SATURATED_PERCENT: f64 = 90.0;
 
 pub(crate) struct Runner {
     /// The options with which the benchmark starts its next cluster.
     pub(crate) spawn: SpawnArgs,
     /// The content of the JSON file of results. A command may add fields.
     pub(crate) document: Value,
-    /// Whether the benchmark has passed so far: no correctness violation and no missed goal.
-    pub(crate) is_right: bool,
+    /// The correctness violations and missed goals so far.
+    failures: Vec<String>,
     pub(crate) plots: Option<PathBuf>,
+    /// The folder for flame graphs of the nodes, if they are wanted.
+    pub(crate) profiles: Option<PathBuf>,
     file: ResultFile,
     /// A meter of the CPU time that unrelated processes use during the benchmark. `None` for an externally
     /// started cluster, whose nodes would count as unrelated.
@@ -64,13 +72,14 @@ impl Runner {
         Ok(Self {
             spawn: spawn.cloned().unwrap_or_default(),
             document: summary::document(&machine, flags, &[(); 0]),
-            is_right: true,
+            failures: Vec::new(),
             plots: to.plots.clone(),
+            profiles: None,
             file: ResultFile::new(to.json.as_deref()),
             neighbours: spawn.map(|_| Neighbours::watch()),
             has_run_alone: Cell::new(false),
             conditions,
-            warnings: warnings::so_far(),
+            warnings: Vec::new(),
             saved_plots: RefCell::default(),
             has_open_results: false,
         })
@@ -100,6 +109,33 @@ impl Runner {
         Box::pin(Cluster::start(program, nodes, &self.spawn))
     }
 
+    /// Begins the flame graph `name` of a cluster that this command has started, if it is wanted.
+    pub(crate) fn profile(
+        &self,
+        cluster: Option<&Cluster>,
+        name: &str,
+    ) -> Result<Option<Profiler>> {
+        let start = |(folder, cluster): (&PathBuf, &Cluster)| {
+            Profiler::start(&cluster.pids(), &folder.join(format!("flame-{name}.svg")))
+        };
+        self.profiles.as_ref().zip(cluster).map(start).transpose()
+    }
+
+    /// Makes the command fail at its end, for this reason.
+    pub(crate) fn fail(&mut self, reason: String) {
+        if !self.failures.contains(&reason) {
+            self.failures.push(reason);
+            self.document["failures"] = json!(self.failures);
+        }
+    }
+
+    /// Fails the command at its end unless the answers of `subject` were right.
+    pub(crate) fn check_answers(&mut self, subject: &str, are_right: bool) {
+        if !are_right {
+            self.fail(format!("{subject} gave wrong answers or lost writes"));
+        }
+    }
+
     /// Appends a result to the array `list` of the JSON document, and saves the document.
     pub(crate) fn keep(&mut self, list: &str, result: Value) -> Result<()> {
         match &mut self.document[list] {
@@ -107,25 +143,42 @@ impl Runner {
             none => *none = json!([result]),
         }
         self.has_open_results = true;
-        self.document["warnings"] = json!(self.warnings);
+        self.document["warnings"] = json!(self.all_warnings());
         self.file.save(self.document.clone())
     }
 
-    /// Saves a run of the load generator in the results, and compares its throughput with the rate
-    /// that etcd documents.
+    /// Returns the warnings of this process, and then those about the results.
+    fn all_warnings(&self) -> Vec<String> {
+        [warnings::so_far(), self.warnings.clone()].concat()
+    }
+
+    /// Saves a run of the load generator in the results.
     pub(crate) fn keep_run(&mut self, run: &Run) -> Result<()> {
-        let mut result = json!(run);
-        if run.op == "put" {
-            self.document["etcd_documented_writes_per_sec"] = json!(FLOOR_OPS_PER_SEC);
-            result["times_etcd_documented"] = json!(run.ops_per_sec / FLOOR_OPS_PER_SEC);
-        }
         if run.margin_percent > NOISY_PERCENT && run.keeps_up {
             self.warnings.push(format!(
                 "{} {}, {} clients: the rate is uncertain by {:.0} %: raise --duration",
                 run.target, run.op, run.clients, run.margin_percent
             ));
         }
-        self.keep("runs", result)
+        if run.costs.generator_busy_percent > SATURATED_PERCENT {
+            self.warnings.push(format!(
+                "{}: the load generator was saturated, so the system may be faster: raise --threads, \
+                 or generate the load on other hosts",
+                run.label()
+            ));
+        }
+        self.keep("runs", json!(run))
+    }
+
+    /// Replaces the runs that were saved last by these, which have been verified since.
+    pub(crate) fn update_runs(&mut self, runs: &[Run]) {
+        if runs.iter().any(|run| run.yardstick.is_some()) {
+            self.document["etcd_documented_writes_per_sec"] = json!(yardstick::WRITES_PER_SEC);
+        }
+        let saved = self.document["runs"].as_array_mut().into_iter().flatten();
+        for (saved, run) in saved.rev().zip(runs.iter().rev()) {
+            *saved = json!(run);
+        }
     }
 
     /// Describes the machine for a plot.
@@ -155,12 +208,17 @@ impl Runner {
         plots.try_for_each(|(name, plot)| self.plot(name, &plot))
     }
 
-    /// Prints the warnings and completes the file. Returns [`Self::is_right`].
+    /// Prints the warnings and the reasons of a failure, and completes the file. Returns whether
+    /// the command has succeeded.
     pub(crate) fn finish(mut self) -> Result<bool> {
         self.publish_warnings()?;
-        self.document["sound"] = json!(self.is_right);
+        let is_sound = self.failures.is_empty();
+        self.document["sound"] = json!(is_sound);
         self.file.finish(self.document.take())?;
-        Ok(self.is_right)
+        if !is_sound {
+            eprintln!("{ERROR_PREFIX}{}", self.failures.join("; "));
+        }
+        Ok(is_sound)
     }
 
     /// Adds the warnings about the whole run, such as a busy machine. Prints all warnings, and writes
@@ -179,11 +237,12 @@ impl Runner {
             let idle = "--rtt has no effect on a single node: it delays only data between members";
             self.warnings.push(idle.into());
         }
-        warnings::print(&self.warnings);
-        self.document["warnings"] = json!(self.warnings);
-        if let Some(folder) = self.plots.as_ref().filter(|_| !self.warnings.is_empty()) {
+        let all = self.all_warnings();
+        warnings::print(&all);
+        self.document["warnings"] = json!(all);
+        if let Some(folder) = self.plots.as_ref().filter(|_| !all.is_empty()) {
             for (name, mut plot) in self.saved_plots.take() {
-                plot.add_warnings(&self.warnings);
+                plot.add_warnings(&all);
                 plot.save(folder, &name)?;
             }
         }

@@ -2,19 +2,26 @@
 //! `kubernetes`.
 
 use futures_util::FutureExt;
+use futures_util::future::try_join_all;
+use itertools::Itertools;
 use serde_json::{Value, json};
+use varve_harness::http::Metrics;
+use varve_harness::warnings::warn;
 use varve_harness::{Error, Result};
 
-use crate::drivers::system::Program;
+use crate::drivers::system::{Program, TargetKind};
 use crate::output::figures;
 use crate::output::summary::Run;
 use crate::output::table::grouped;
 use crate::plot::{Axis, Estimate, Plot};
 use crate::runs::cluster::Cluster;
+use crate::runs::flame::Profiler;
+use crate::runs::meter::Meter;
+use crate::runs::node_settings;
 use crate::runs::runner::Runner;
 use crate::runs::session::LoadSession;
 use crate::runs::wal_syncs::{LogActivity, LogCounters};
-use crate::usage::name_of;
+use crate::usage::{name_of, require};
 use crate::workload::counts::Counts;
 use crate::workload::description::OpMix;
 use crate::workload::shape::LoadShape;
@@ -41,6 +48,14 @@ pub(crate) fn compared(ops: &[OpMix], shape: &LoadShape, latency: bool) -> Vec<L
     loads
 }
 
+/// The cluster on which a series runs.
+pub(crate) enum Site {
+    /// A fresh cluster with this number of nodes.
+    Fresh(Program, usize),
+    /// A running cluster with these endpoints.
+    Running(TargetKind, Vec<String>),
+}
+
 /// The results of one system.
 #[derive(Default)]
 pub(crate) struct Series {
@@ -52,23 +67,38 @@ pub(crate) struct Series {
 }
 
 impl Series {
-    /// Measures the loads on a fresh cluster, as one side of a comparison.
-    pub(crate) async fn compare(
-        &mut self,
-        runner: &mut Runner,
-        program: &Program,
-        nodes: usize,
-        loads: &[Load],
-    ) -> Result<()> {
-        self.is_compared = true;
-        let cluster = runner.start(program, nodes).await?;
-        let session = LoadSession::alone(&cluster, &loads[0].1).await?;
-        let measured = self.measure(runner, session, Some(cluster), loads);
-        measured.boxed_local().await
+    /// Begins one side of a comparison.
+    pub(crate) fn compared() -> Self {
+        Self {
+            is_compared: true,
+            ..Self::default()
+        }
     }
 
     /// Measures each load, at rising rates if it has a sweep, and then reads everything back.
     pub(crate) async fn measure(
+        &mut self,
+        runner: &mut Runner,
+        site: &Site,
+        loads: &[Load],
+    ) -> Result<()> {
+        let shape = &loads[0].1;
+        let (session, cluster) = match site {
+            Site::Fresh(program, nodes) => {
+                let cluster = runner.start(program, *nodes).await?;
+                (LoadSession::alone(&cluster, shape).await?, Some(cluster))
+            }
+            Site::Running(target, endpoints) => (
+                LoadSession::open(*target, endpoints.clone(), shape, false).await?,
+                None,
+            ),
+        };
+        self.measure_in(runner, session, cluster, loads)
+            .boxed_local()
+            .await
+    }
+
+    async fn measure_in(
         &mut self,
         runner: &mut Runner,
         mut session: LoadSession,
@@ -87,13 +117,18 @@ impl Series {
                 shape.rate = FIRST_RATE;
             }
             session.prepare(*op, &shape).await?;
+            let mut trouble = None;
             for number in 1.. {
                 // The backlog of the previous load, or of an attempt that missed its rate, must not
                 // distort this measurement.
                 if matches!(self.runs.last(), Some(run) if number == 1 || !run.keeps_up) {
                     session.settle().await?;
                 }
+                let numbered = shape.sweep.map(|_| format!("{name}-{number}"));
+                let file_name = numbered.as_ref().unwrap_or(&name);
+                let profiler = runner.profile(cluster.as_ref(), file_name)?;
                 let (run, counts) = self.once(&mut session, &mut cluster, *op, &shape).await?;
+                profiler.map(Profiler::draw).transpose()?;
                 runner.keep_run(&run)?;
                 if !run.keeps_up && shape.rate > 0.0 && shape.sweep.is_none() {
                     runner.warnings.push(format!(
@@ -103,8 +138,8 @@ impl Series {
                     ));
                 }
                 self.runs.push(run);
-                let numbered = shape.sweep.map(|_| format!("{name}-{number}"));
-                save_logs(runner, numbered.as_ref().unwrap_or(&name), &counts)?;
+                trouble = trouble.or(counts.example_of_trouble().cloned());
+                save_logs(runner, file_name, &counts)?;
                 let tried = self.runs[first..].iter().map(|it| (it.rate, it.keeps_up));
                 match sweep::next_rate(shape.sweep, tried) {
                     Some(rate) => shape.rate = rate,
@@ -122,23 +157,43 @@ impl Series {
             // Require an answer in at least one attempt of a sweep, not in each, because a stall
             // can span a whole attempt.
             if self.runs[first..].iter().all(|run| run.ops == 0) {
-                println!(
-                    "{target} {}: no answer in the measured time: raise --duration",
-                    name_of(*op)
-                );
-                runner.is_right = false;
+                let why = match trouble {
+                    Some(it) => {
+                        format!("every operation failed or got a wrong answer, such as: {it}")
+                    }
+                    None => "no answer in the measured time: raise --duration".to_owned(),
+                };
+                runner.fail(format!("{target} {}: {why}", name_of(*op)));
             }
             save_plots(runner, &name, &json!(self.runs[first..]))?;
+        }
+        self.print_reports(target);
+        let are_right = session.verify(target, &loads[0].1).await?;
+        runner.check_answers(target, are_right);
+        let has_no_errors = self.runs.iter().all(|run| run.errors == 0);
+        if are_right && has_no_errors && self.logs.iter().all(LogActivity::may_be_durable) {
+            self.runs.iter_mut().for_each(Run::judge);
+            runner.update_runs(&self.runs);
+        }
+        Ok(())
+    }
+
+    /// Prints what the nodes have reported about their settings and their logs.
+    fn print_reports(&self, target: &str) {
+        let settings = self.runs.iter().map(|run| &run.node_settings);
+        for settings in settings.dedup().filter(|it| !it.is_empty()) {
+            let mut flags = settings
+                .iter()
+                .map(|(flag, value)| format!("{flag}={value}"));
+            println!("{target} ran with {}", flags.join(", "));
         }
         for log in &self.logs {
             println!("{target} {}", log.describe());
         }
-        runner.is_right &= session.verify(target, &loads[0].1).await?;
-        Ok(())
     }
 
-    /// Measures one phase. For a cluster that this program started, also records the CPU time and
-    /// the syncs.
+    /// Measures one phase, and records what the nodes report. For a cluster that this program
+    /// started, also records the CPU time.
     async fn once(
         &mut self,
         session: &mut LoadSession,
@@ -148,11 +203,9 @@ impl Series {
     ) -> Result<(Run, Counts)> {
         let is_txn = op == OpMix::Txn;
         let only_writes = is_txn || !shape.describe(op).needs_keys();
-        let has_log = only_writes && session.target.speaks_etcd();
-        let logged = cluster.as_ref().filter(|_| has_log);
-        let members = logged.map(Cluster::plain_endpoints).unwrap_or_default();
-        let before = LogCounters::read_all(&members).await?;
+        let before = read_metrics(session, cluster.as_ref()).await?;
         let cpu_before = cluster.as_ref().map_or(0, Cluster::cpu_nanos);
+        let meter = Meter::start(cluster.as_ref());
         let counts = session.measure_with_roles(op, shape).await?;
         let mut run = session.run(op, shape, &counts);
         if let Some(cluster) = cluster {
@@ -160,15 +213,24 @@ impl Series {
             let micros = cluster.cpu_nanos().saturating_sub(cpu_before) as f64 / 1e3;
             run.cpu_us_per_op = Some(micros / counts.completed.max(1) as f64);
         }
-        if !members.is_empty() {
-            let after = LogCounters::read_all(&members).await?;
+        let after = read_metrics(session, cluster.as_ref()).await?;
+        run.node_settings = node_settings::reported(&after);
+        run.costs = meter.costs(&before, &after, &counts);
+        if only_writes && !before.is_empty() && !after.is_empty() {
+            let growth =
+                |(after, before)| Ok(LogCounters::of(after)?.since(LogCounters::of(before)?));
             self.logs.push(LogActivity {
                 op,
                 clients: shape.clients,
                 // The log has the values of a transaction in compressed form.
                 least_value_size: if is_txn { 0 } else { shape.value_size.least },
                 puts: counts.completed - counts.conflicts,
-                members: after.iter().zip(before).map(|(a, b)| a.since(b)).collect(),
+                members: after
+                    .iter()
+                    .zip(&before)
+                    .map(growth)
+                    .collect::<Result<_>>()?,
+                is_whole_cluster: cluster.is_some(),
             });
         }
         Ok((run, counts))
@@ -185,10 +247,13 @@ impl Series {
         }
     }
 
-    /// Returns whether the members synced their write-ahead logs often enough for the acknowledged
-    /// puts.
-    pub(crate) fn has_synced(&self) -> bool {
-        self.logs.iter().all(|log| log.faults().is_empty())
+    /// Fails the command at its end unless the members synced their write-ahead logs often enough
+    /// for the acknowledged puts.
+    pub(crate) fn check_syncs(&self, runner: &mut Runner) {
+        let mut faults = self.logs.iter().flat_map(LogActivity::faults);
+        if let Some((run, fault)) = self.runs.first().zip(faults.next()) {
+            runner.fail(format!("{} answered before its syncs: {fault}", run.target));
+        }
     }
 
     /// Returns, for each load that both systems ran, the last run of this system and of `other`.
@@ -201,6 +266,31 @@ impl Series {
             let at = theirs.iter().position(|it| same(ours, it))?;
             Some([ours, theirs.remove(at)])
         })
+    }
+}
+
+/// Reads the metrics of each member of etcd or Varve. If a running cluster does not serve them, warns
+/// and returns none.
+async fn read_metrics(session: &LoadSession, cluster: Option<&Cluster>) -> Result<Vec<Metrics>> {
+    if !session.target.speaks_etcd() {
+        return Ok(Vec::new());
+    }
+    let read = async |endpoint: &String| {
+        require(!endpoint.starts_with("https://"), "its metrics need TLS")?;
+        let metrics = Metrics::read(endpoint).await?;
+        LogCounters::of(&metrics)?;
+        node_settings::warn_if_unsynced(session.name, &metrics);
+        Ok(metrics)
+    };
+    let endpoints = cluster.map_or_else(|| session.members.clone(), Cluster::plain_endpoints);
+    match try_join_all(endpoints.iter().map(read)).await {
+        Err(error) if cluster.is_none() => {
+            warn(format!(
+                "the cluster's syncs and settings are unknown: {error}"
+            ));
+            Ok(Vec::new())
+        }
+        read => read,
     }
 }
 

@@ -1,6 +1,7 @@
 //! A session with one cluster: fills it with keys, measures phases of load, and reads everything
 //! back.
 
+use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::FutureExt;
@@ -30,7 +31,7 @@ pub(crate) struct LoadSession {
     pub(crate) target: TargetKind,
     /// The name of the system in results.
     pub(crate) name: &'static str,
-    members: Vec<String>,
+    pub(crate) members: Vec<String>,
     /// The endpoints of the members to which the load is sent.
     loaded: Vec<String>,
     memory: Memory,
@@ -213,7 +214,8 @@ impl LoadSession {
             // etcd 3.4 copies the buffer of its last batch of writes for every read, which makes reads
             // four times slower. It drops the buffer when a later batch writes something other than keys.
             if matches!(self.target, TargetKind::Etcd | TargetKind::VarveEtcd) {
-                let id = i64::from(std::process::id()) << 32;
+                // Random, because another generator may do the same.
+                let id = (RandomState::new().hash_one(()) >> 1) as i64;
                 Admin::once(self.target, &self.members[0], Chore::Grant(id)).await?;
                 Admin::once(self.target, &self.members[0], Chore::Revoke(id)).await?;
             }

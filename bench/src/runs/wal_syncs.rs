@@ -1,14 +1,17 @@
 //! Counts the syncs of the members' write-ahead logs. Too few syncs prove that a put was
 //! acknowledged before it was durable. Enough syncs do not prove that every put was durable.
 
-use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use varve_harness::Result;
 use varve_harness::http::Metrics;
 
 use crate::output::table::grouped;
+use crate::runs::node_settings::skips_syncs;
 use crate::usage::name_of;
 use crate::workload::description::OpMix;
+
+/// The metric in which etcd and Varve count the syncs of their logs.
+pub(super) const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_count";
 
 /// The write-ahead log activity of all members during a load phase of puts or transactions.
 pub(crate) struct LogActivity {
@@ -21,6 +24,8 @@ pub(crate) struct LogActivity {
     pub(crate) puts: u64,
     /// The increase of each member's write-ahead log metrics during the load, in the order of the endpoints.
     pub(crate) members: Vec<LogCounters>,
+    /// Whether `members` is known to be the whole cluster. Otherwise others may have made the syncs.
+    pub(crate) is_whole_cluster: bool,
 }
 
 /// Counters of one member's log, from its `/metrics`.
@@ -32,21 +37,21 @@ pub(crate) struct LogCounters {
     batches: Option<f64>,
     /// The bytes that group commits wrote to the write-ahead log, if the member reports them.
     bytes: Option<f64>,
+    /// Whether the member runs with `--unsafe-no-fsync`.
+    skips_syncs: bool,
 }
 
 impl LogCounters {
-    async fn read(endpoint: &str) -> Result<Self> {
-        let metrics = Metrics::read(endpoint).await?;
+    /// Fails if the metrics have no count of syncs.
+    pub(crate) fn of(metrics: &Metrics) -> Result<Self> {
+        let counted = metrics.get(SYNCS)?;
+        let skips_syncs = skips_syncs(metrics);
         Ok(Self {
-            syncs: metrics.get("etcd_disk_wal_fsync_duration_seconds_count")?,
+            syncs: if skips_syncs { 0.0 } else { counted },
             batches: metrics.find("varve_wal_batch_records_count"),
             bytes: metrics.find("varve_wal_batch_bytes_sum"),
+            skips_syncs,
         })
-    }
-
-    /// Reads the counters of each member.
-    pub(crate) async fn read_all(endpoints: &[String]) -> Result<Vec<Self>> {
-        try_join_all(endpoints.iter().map(|it| Self::read(it))).await
     }
 
     /// Returns the growth of the counters.
@@ -56,6 +61,7 @@ impl LogCounters {
             syncs: self.syncs - before.syncs,
             batches: difference(self.batches, before.batches),
             bytes: difference(self.bytes, before.bytes),
+            ..self
         }
     }
 }
@@ -73,6 +79,16 @@ impl LogActivity {
         self.puts as f64 / syncs.unwrap_or(0.0)
     }
 
+    /// Returns whether a member skips its syncs on purpose.
+    fn is_unsynced(&self) -> bool {
+        self.members.iter().any(|member| member.skips_syncs)
+    }
+
+    /// Returns whether nothing says that a write was acknowledged before it was durable.
+    pub(crate) fn may_be_durable(&self) -> bool {
+        !self.is_unsynced() && self.faults().is_empty()
+    }
+
     /// Returns proofs that a write was acknowledged before it was synced:
     ///
     /// - More puts per sync than clients. A client sends its next put after the last answer, so no
@@ -82,8 +98,13 @@ impl LogActivity {
     ///   (etcd issue 14370).
     /// - A group commit without a sync.
     /// - Fewer bytes in the log than in the values.
+    ///
+    /// There are none for a part of a cluster, or if the user has turned the syncs off.
     pub(crate) fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
+        if !self.is_whole_cluster || self.is_unsynced() {
+            return faults;
+        }
         let quorum = self.members.len() / 2 + 1;
         let syncs: f64 = self.members.iter().map(|member| member.syncs + 1.0).sum();
         if self.puts as f64 * quorum as f64 > syncs * self.clients as f64 {
@@ -127,9 +148,14 @@ impl LogActivity {
         if let Some(batches) = each(&|member| member.batches) {
             line.push_str(&format!(" for {batches} group commits"));
         }
+        if self.is_unsynced() {
+            return line + ": NOT DURABLE, because of --unsafe-no-fsync";
+        }
         line.push_str(&format!(" ({:.1} puts per sync): ", self.puts_per_sync()));
         let faults = self.faults();
-        if faults.is_empty() {
+        if !self.is_whole_cluster {
+            line.push_str("no verdict, because a running cluster may have more members");
+        } else if faults.is_empty() {
             line.push_str("enough syncs were counted for one before each answer");
         } else {
             line.push_str(&format!("NOT SYNCED FIRST: {}", faults.join("; ")));
@@ -166,8 +192,10 @@ mod tests {
                     syncs,
                     batches,
                     bytes,
+                    skips_syncs: false,
                 })
                 .collect(),
+            is_whole_cluster: true,
         }
     }
 

@@ -10,6 +10,8 @@ use super::timeline::Timeline;
 
 /// Maximum number of distinct error messages, and of examples of violations, that are kept.
 const EXAMPLES: usize = 16;
+/// The message under which errors count once there are [`EXAMPLES`] others.
+const OTHER_ERRORS: &str = "other errors";
 
 /// The error message for operations that were still unanswered at the end of the run.
 pub(crate) const UNANSWERED: &str = "no answer before the end of the run";
@@ -63,6 +65,10 @@ pub(crate) struct Counts {
     pub(crate) violations: u64,
     /// The longest stall during the measurement, that is, the longest time without a successful answer.
     pub(crate) longest_pause: Duration,
+    /// The CPU time of the generator's threads.
+    pub(crate) cpu_time: Duration,
+    /// The share of its time in which the generator's busiest thread ran.
+    pub(crate) busy_share: f64,
     /// The number of errors by message.
     pub(crate) messages: BTreeMap<String, u64>,
     /// Descriptions of the first wrong answers.
@@ -90,6 +96,8 @@ impl Counts {
             errors: 0,
             violations: 0,
             longest_pause: Duration::ZERO,
+            cpu_time: Duration::ZERO,
+            busy_share: 0.0,
             messages: BTreeMap::new(),
             examples: Vec::new(),
             trace: None,
@@ -118,6 +126,8 @@ impl Counts {
         self.conflicts += other.conflicts;
         self.errors += other.errors;
         self.violations += other.violations;
+        self.cpu_time += other.cpu_time;
+        self.busy_share = self.busy_share.max(other.busy_share);
         // Threads run at the same time, so a pause of all threads is at most the shortest of their
         // longest pauses.
         self.longest_pause = self.longest_pause.min(other.longest_pause);
@@ -157,8 +167,14 @@ impl Counts {
         } else if self.messages.len() < EXAMPLES {
             self.messages.insert(message.to_owned(), count);
         } else {
-            *self.messages.entry("other errors".into()).or_default() += count;
+            *self.messages.entry(OTHER_ERRORS.into()).or_default() += count;
         }
+    }
+
+    /// Returns the description of a wrong answer, or else of an error, if there was one.
+    pub(crate) fn example_of_trouble(&self) -> Option<&String> {
+        let errors = self.messages.keys().filter(|it| *it != OTHER_ERRORS);
+        self.examples.iter().chain(errors).next()
     }
 
     /// Counts a wrong answer.

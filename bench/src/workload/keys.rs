@@ -4,18 +4,49 @@
 //! key is an initial key, its *anchor*, with a suffix. So inserts can be scattered as by YCSB's hash, and
 //! the checks still know the successor of each key without a table.
 
-use clap::ValueEnum;
+use std::fmt::{self, Display, Formatter};
+use std::str::FromStr;
 
-/// The prefix of every key that the load generator uses.
+use clap::ValueEnum;
+use varve_types::KeyRange;
+
+/// The prefix of the load generator's keys, unless `--prefix` names another.
 pub(crate) const KEY_PREFIX: &[u8] = b"bench/";
-/// The exclusive end of the key range that contains all of the load generator's keys.
-pub(crate) const KEYS_END: &[u8] = b"bench0";
 /// Maximum digits of the number in a key. A longer key is padded with trailing zeroes.
 const MAX_DIGITS: usize = 13;
 /// Default length of a key in bytes.
 pub(crate) const KEY_SIZE: usize = KEY_PREFIX.len() + MAX_DIGITS;
 /// The last byte of a key that is never written.
 pub(crate) const ABSENT_SUFFIX: u8 = b'-';
+
+/// The prefix of a generator's keys. It ends with a slash, and the rest of a key has none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct KeyPrefix(pub(crate) &'static [u8]);
+
+impl FromStr for KeyPrefix {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let name = text.strip_suffix('/').unwrap_or(text);
+        let is_plain = |it: char| it.is_ascii_alphanumeric() || "/-_".contains(it);
+        if name.is_empty() || !name.chars().all(is_plain) {
+            return Err("expected letters, digits, '-', '_' and '/', such as host1/");
+        }
+        Ok(Self(format!("{name}/").leak().as_bytes()))
+    }
+}
+
+impl Display for KeyPrefix {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        self.0.escape_ascii().fmt(f)
+    }
+}
+
+/// Returns the exclusive end of the range with all keys that have the [`KeyPrefix`] of `key`.
+pub(crate) fn keys_end(key: &[u8]) -> Vec<u8> {
+    let slash = key.iter().rposition(|byte| *byte == b'/');
+    KeyRange::prefix_end(&key[..slash.map_or(0, |at| at + 1)])
+}
 
 /// The place of a record among the keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -28,7 +59,7 @@ pub(crate) enum InsertOrder {
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KeySpace {
-    prefix: &'static [u8],
+    pub(crate) prefix: &'static [u8],
     digits: usize,
     /// The length of an initial key in bytes.
     length: usize,
@@ -239,7 +270,22 @@ mod tests {
         }
         assert!(KeySpace::new(KEY_PREFIX, 8, 101, orders[0]).is_err());
         assert_eq!(KeySpace::usual(50).bytes(42), b"bench/0000000000042");
-        assert_eq!(varve_types::KeyRange::prefix_end(KEY_PREFIX), KEYS_END);
+    }
+
+    #[test]
+    fn a_range_of_one_generator_ends_before_the_keys_of_another() {
+        let key = |prefix: &str| {
+            let KeyPrefix(prefix) = prefix.parse().unwrap();
+            KeySpace::new(prefix, 12, 50, InsertOrder::Hashed)
+                .unwrap()
+                .bytes(42)
+        };
+        assert_eq!(key("a/host1"), b"a/host1/0042");
+        assert_eq!(keys_end(&key("a/host1/")), b"a/host10");
+        assert!(keys_end(&key("host1")) < key("host10"));
+        for invalid in ["", "/", "a b", "a.*"] {
+            assert!(invalid.parse::<KeyPrefix>().is_err(), "{invalid}");
+        }
     }
 
     #[test]

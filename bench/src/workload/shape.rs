@@ -8,7 +8,7 @@ use varve_harness::duration::parse_duration;
 use varve_harness::{Error, Result};
 
 use super::description::{Class, Description, Distribution, OpMix};
-use super::keys::{KEY_PREFIX, KeySpace};
+use super::keys::{KeyPrefix, KeySpace};
 use super::properties::Properties;
 use super::value::ValueSize;
 use crate::tuning::MAX_COUNTED_TIME;
@@ -57,6 +57,10 @@ pub(crate) struct LoadShape {
     /// Number of keys.
     #[arg(long, default_value_t = 100_000, value_parser = some::<u32>)]
     pub(crate) keys: u32,
+    /// The prefix of the keys. Give each generator its own if several load one cluster, and let none
+    /// begin with another.
+    #[arg(long, default_value = "bench/")]
+    pub(crate) prefix: KeyPrefix,
     /// The popularity of the keys [default: that of YCSB or mixgraph, or uniform].
     #[arg(long, value_enum)]
     pub(crate) distribution: Option<Distribution>,
@@ -203,7 +207,8 @@ impl LoadShape {
     /// keys.
     pub(crate) fn key_space(&self) -> Result<KeySpace> {
         let own = self.properties.common();
-        KeySpace::new(KEY_PREFIX, own.key_bytes, self.keys, own.insert_order).map_err(Error::Usage)
+        KeySpace::new(self.prefix.0, own.key_bytes, self.keys, own.insert_order)
+            .map_err(Error::Usage)
     }
 
     /// Returns the number of threads of the load generator.

@@ -60,8 +60,13 @@ fn vary_treats_readproportion_as_a_fraction_of_all_operations_and_its_plots_show
     }
     succeed(
         folder,
-        &format!("{line} --vary distribution=uniform,zipfian"),
+        &format!("{line} --vary distribution=uniform,zipfian --bare-plots"),
     );
+    let bare = plot("ycsb-a-rate.svg");
+    assert!(bare.contains("operations per second"));
+    for text in ["ycsb-a by", "100 keys", "Warning"] {
+        assert!(!bare.contains(text), "{text}");
+    }
     assert!(plot("ycsb-a-rate.csv").contains("\nmemory,zipfian,"));
 }
 

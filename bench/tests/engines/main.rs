@@ -5,6 +5,7 @@ mod experiments;
 mod flaws;
 mod in_c;
 mod mixes;
+mod nodes;
 mod replay;
 mod slow_disk;
 

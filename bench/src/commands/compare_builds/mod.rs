@@ -125,7 +125,7 @@ async fn measure(
         }));
     }
     for ((session, _), build) in sides.iter_mut().zip(&args.builds) {
-        runner.is_right &= session.verify(build, &shape).await?;
+        runner.check_answers(build, session.verify(build, &shape).await?);
     }
     Ok(all)
 }

@@ -150,7 +150,11 @@ pub(crate) async fn run(
     }
     trials.retain(|it| it.system == TargetKind::VarveEtcd.name());
     let passed = trials.iter().filter(|it| it.failure.is_none()).count();
-    runner.is_right = passed == trials.len() || args.search && passed > 0;
+    if !(args.search && passed > 0) {
+        for failure in trials.iter().filter_map(|it| it.failure.as_ref()) {
+            runner.fail(format!("varve-etcd: {failure}"));
+        }
+    }
     runner.finish()
 }
 

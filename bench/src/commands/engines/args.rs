@@ -10,7 +10,6 @@ use varve_engine::compression::compressed::DELTAS;
 use varve_harness::duration::parse_duration;
 use varve_harness::{Error, Result};
 
-use super::flame;
 use super::results::Case;
 use super::timeline::StepEnd;
 use crate::engines::data::KEY_BYTES;
@@ -18,6 +17,7 @@ use crate::engines::stores::MAX_BATCH_BYTES;
 use crate::engines::stores::{self, Budget, MAX_THREADS, StoreArgs};
 use crate::output::results::OutputArgs;
 use crate::runs::child::PartArgs;
+use crate::runs::flame;
 use crate::usage::{IsGiven, name_of, require, some, some_time};
 use crate::workload::description::{Description, Distribution, OpMix};
 use crate::workload::keys::KeySpace;
@@ -26,9 +26,6 @@ use crate::workload::value::ValueSize;
 
 /// The ids of the `engines` flags that have no effect on an operation mix (`--op`).
 const USUAL_STEP_FLAGS: [&str; 4] = ["rounds", "scans", "rest_seconds", "in_flight"];
-
-/// The folder to which flame graphs are written if `--plots` is not given.
-const PROFILES: &str = "varve-profiles";
 
 /// Options for each measured step.
 #[derive(Debug, Clone, Args)]
@@ -46,11 +43,10 @@ pub(crate) struct StepArgs {
 impl StepArgs {
     /// Fails if flame graphs are wanted but cannot be made.
     pub(super) fn prepare(&self, output: &OutputArgs) -> Result<()> {
-        let Some(folder) = self.flame_folder(output) else {
-            return Ok(());
-        };
-        flame::check()?;
-        std::fs::create_dir_all(folder).map_err(Error::io("create", folder))
+        if self.profile {
+            flame::prepare(output.plots.as_deref())?;
+        }
+        Ok(())
     }
 
     /// Returns the stop condition of a step on a store with `live_bytes` of keys and values.
@@ -63,8 +59,7 @@ impl StepArgs {
     }
 
     pub(super) fn flame_folder<'o>(&self, output: &'o OutputArgs) -> Option<&'o Path> {
-        let folder = output.plots.as_deref().unwrap_or(Path::new(PROFILES));
-        self.profile.then_some(folder)
+        self.profile.then(|| flame::folder(output.plots.as_deref()))
     }
 
     /// Returns the file for the flame graph of a step, if one is wanted.

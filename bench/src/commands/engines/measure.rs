@@ -10,7 +10,6 @@ use varve_harness::{Error, Result};
 
 use super::args::EnginesArgs;
 use super::counters::DiskCounters;
-use super::flame::profiled;
 use super::results::{Case, Rate, RowResults};
 use super::workers::{Latencies, StepQueue};
 use crate::engines::data::wrong_answer;
@@ -20,6 +19,7 @@ use crate::engines::stores::{self, BenchStore, Change, Reads, Snapshot};
 use crate::host::noise::{Neighbours, cpu_seconds};
 use crate::host::size::Size;
 use crate::random::hash;
+use crate::runs::flame::profiled;
 
 /// Number of entries that each measured range scan reads.
 pub(super) const SCAN: usize = 100;

@@ -12,6 +12,7 @@ use crate::engines::stores::NOT_DURABLE;
 use crate::host::noise::BUSY_CORES;
 use crate::host::size::Size;
 use crate::output::statistics::{Confidence, Estimate, Ratio, median};
+use crate::runs::child::ONE_OF_REPEATS;
 
 /// The factor between the throughput of the first and the last repeat (median over all workloads) above
 /// which the results get a warning about drift.
@@ -355,6 +356,7 @@ pub(super) fn warnings(rows: &[Row<'_>]) -> Vec<String> {
         steps.filter_map(|step| Some(last.rate(step)? / first.rate(step)?))
     });
     match Estimate::of(changes).map(|change| change.median) {
+        None if std::env::var_os(ONE_OF_REPEATS).is_some() => {}
         None => warnings.push(SINGLE_REPEAT.into()),
         Some(change) if !(1.0 / DRIFT..=DRIFT).contains(&change) => warnings.push(format!(
             "the repeats drift: the last was {change:.2} times as fast as the first"

@@ -32,6 +32,9 @@ use crate::runs::child::{self, PartArgs};
 /// [`Identity`]. The engine name follows the prefix.
 pub(super) const PROBE: &str = "probe ";
 
+/// The end of the description of a run with `--repeats 1`.
+pub(crate) const SINGLE_RUN: &str = "One run, without intervals";
+
 /// The disk space that even an empty store may take, for preallocated files.
 const SPARE_BYTES: u64 = 256 << 20;
 
@@ -140,7 +143,7 @@ impl SeriesPlan<'_> {
                 self.repeats,
                 it.confidence * 100.0
             ),
-            _ => "One run, without intervals".into(),
+            _ => SINGLE_RUN.into(),
         };
         format!(
             "{settings}{}{} {figures}.",

@@ -76,12 +76,14 @@ async fn measure(
                 // A job that fails leaves its cells empty, and the others still run.
                 Err(error) => {
                     eprintln!("varve-bench: {label}: {error}");
-                    runner.is_right = false;
+                    runner.fail(format!("{label}: {error}"));
                     continue;
                 }
             };
             println!("{label}: {}", outcome.summary());
-            runner.is_right &= outcome.problems.is_empty();
+            if let Some(problem) = outcome.problems.first() {
+                runner.fail(format!("{label}: {problem}"));
+            }
             runner.keep("runs", json!(outcome))?;
             outcomes.push(outcome);
         }

@@ -81,19 +81,19 @@ pub(super) async fn measure(
         match site.measure(*job, &mut session, &steady).await {
             Ok(Some(outcome)) => {
                 println!("{label}: {}", outcome.summary());
-                runner.is_right &= outcome.is_right;
+                runner.check_answers(&label, outcome.is_right);
                 runner.keep("runs", json!(outcome))?;
                 outcomes.push(outcome);
             }
             Ok(None) => println!("{label}: no tool beside the node can do this"),
             Err(error) => {
                 eprintln!("varve-bench: {label}: {error}");
-                runner.is_right = false;
+                runner.fail(format!("{label}: {error}"));
             }
         }
     }
     site.cluster.check_alive()?;
-    runner.is_right &= session.verify(&subject.name, &steady).await?;
+    runner.check_answers(&subject.name, session.verify(&subject.name, &steady).await?);
     Ok(())
 }
 

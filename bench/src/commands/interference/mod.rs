@@ -128,7 +128,7 @@ pub(crate) async fn run(args: &InterferenceArgs) -> Result<bool> {
                 let measured = jobs::measure(args, &mut runner, subject, jobs, &mut outcomes);
                 if let Err(error) = measured.await {
                     eprintln!("varve-bench: {name}: {error}");
-                    runner.is_right = false;
+                    runner.fail(format!("{name}: {error}"));
                 }
             }
         }

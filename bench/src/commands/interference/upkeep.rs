@@ -85,7 +85,9 @@ pub(crate) async fn run(args: &UpkeepArgs) -> Result<bool> {
 
 fn judge(runner: &mut Runner, goal: &str, is_reached: bool) {
     println!("{goal}: {}reached", if is_reached { "" } else { "NOT " });
-    runner.is_right &= is_reached;
+    if !is_reached {
+        runner.fail(format!("not reached: {goal}"));
+    }
 }
 
 /// Writes old revisions and filler keys, and returns the measurements of each phase in
@@ -121,7 +123,7 @@ async fn measure(args: &UpkeepArgs, runner: &mut Runner) -> Result<Vec<Run>> {
         runs.push(run);
     }
     cluster.check_alive()?;
-    runner.is_right &= session.verify("varve", shape).await?;
+    runner.check_answers("varve", session.verify("varve", shape).await?);
     Ok(runs)
 }
 

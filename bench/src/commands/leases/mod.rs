@@ -18,12 +18,12 @@ use varve_harness::Result;
 use varve_harness::interrupt::unless_interrupted;
 
 use crate::drivers::system::TargetKind;
-use crate::output::table::{Table, figure};
+use crate::output::table::Table;
 use crate::plot::{Axis, Plot};
 use crate::runs::runner::Runner;
 use crate::usage::name_of;
 use args::{LeaseKind, LeasesArgs};
-use trial::LeaseTrial;
+use trial::{LeaseTrial, Line};
 
 /// Measures each cluster in turn and prints the results. Returns whether every answer was right.
 pub(crate) async fn run(args: &LeasesArgs) -> Result<bool> {
@@ -40,7 +40,7 @@ pub(crate) async fn run(args: &LeasesArgs) -> Result<bool> {
             LeaseKind::LockQueue => lock_queue::measure(&mut trial).boxed_local(),
         };
         unless_interrupted(measured).await?;
-        runner.is_right &= trial.violations.get() == 0;
+        runner.check_answers(program.name, trial.violations.get() == 0);
         runner.keep("clusters", json!({"nodes": nodes, "results": trial.json}))?;
         let plural = if nodes == 1 { "" } else { "s" };
         columns.push((format!("{nodes} node{plural}"), trial.lines));
@@ -51,17 +51,17 @@ pub(crate) async fn run(args: &LeasesArgs) -> Result<bool> {
 
 /// Prints a table with one column for each cluster, and plots its rows. A column may be shorter
 /// than the others, in which case its last cells are empty.
-fn publish(runner: &Runner, columns: &[(String, Vec<(&str, String)>)]) -> Result<()> {
+fn publish(runner: &Runner, columns: &[(String, Vec<Line>)]) -> Result<()> {
     let names: Vec<_> = columns.iter().map(|(name, _)| &name[..]).collect();
     let mut table = Table::new("", &names.join(","));
     let longest = columns.iter().map(|it| &it.1).max_by_key(|it| it.len());
-    for (row, (label, _)) in longest.into_iter().flatten().enumerate() {
+    for (row, Line { label, .. }) in longest.into_iter().flatten().enumerate() {
         let mut plot = Plot::bars(label, &runner.caption(), Axis::linear(label));
         table.cell(label);
         for (name, lines) in columns {
-            let cell = lines.get(row).map_or("", |line| &line.1);
-            table.cell(cell);
-            plot.add_bar(name, "", figure(cell));
+            let line = lines.get(row);
+            table.cell(line.map_or("", |it| &it.text));
+            plot.add_bar(name, "", line.map_or(f64::NAN, |it| it.number));
         }
         runner.plot(label, &plot)?;
     }

@@ -34,8 +34,8 @@ pub(super) struct LeaseTrial<'a> {
     pub(super) client: Client,
     /// The number of correctness violations so far: wrong answers, and leases that expired before their TTL.
     pub(super) violations: Cell<u64>,
-    /// The trial's rows for the result table, in order: a label and a formatted measurement.
-    pub(super) lines: Vec<(&'static str, String)>,
+    /// The trial's rows for the result table, in order.
+    pub(super) lines: Vec<Line>,
     pub(super) json: Value,
 }
 
@@ -56,14 +56,24 @@ impl<'a> LeaseTrial<'a> {
     /// determines how the table formats it.
     pub(super) fn note(&mut self, label: &'static str, field: &str, figure: impl Into<Value>) {
         let figure = figure.into();
-        let text = match (figure.as_f64(), field.rsplit('_').next()) {
-            (None, _) => return self.lines.push((label, "none".into())),
-            (Some(millis), Some("ms")) => format!("{millis:.1}"),
-            (Some(seconds), Some("seconds")) => format!("{seconds:.2}"),
-            (Some(bytes), Some("bytes")) => grouped(bytes / 1e6),
-            (Some(number), _) => grouped(number),
+        let Some(number) = figure.as_f64() else {
+            return self.lines.push(Line {
+                label,
+                number: f64::NAN,
+                text: "none".into(),
+            });
         };
-        self.lines.push((label, text));
+        let (number, text) = match field.rsplit('_').next() {
+            Some("ms") => (number, format!("{number:.1}")),
+            Some("seconds") => (number, format!("{number:.2}")),
+            Some("bytes") => (number / 1e6, grouped(number / 1e6)),
+            _ => (number, grouped(number)),
+        };
+        self.lines.push(Line {
+            label,
+            number,
+            text,
+        });
         self.json[field] = figure;
     }
 
@@ -136,4 +146,13 @@ impl<'a> LeaseTrial<'a> {
         opened.map_err(|error| Error::failed("watch", error))?;
         Ok(watch)
     }
+}
+
+/// A figure of a trial.
+pub(super) struct Line {
+    pub(super) label: &'static str,
+    /// The figure in the unit of the label, or NaN if there is none.
+    pub(super) number: f64,
+    /// The figure as the table shows it.
+    pub(super) text: String,
 }

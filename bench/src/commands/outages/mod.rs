@@ -137,7 +137,10 @@ async fn measure(
         journal.print(format_args!("the run ends early: {error}"));
         journal.failure.replace(Some(error.to_string()));
     }
-    runner.is_right &= journal.is_right();
+    match &ended {
+        Ok(_) => runner.check_answers(journal.program.name, journal.is_right()),
+        Err(error) => runner.fail(format!("{}: {error}", journal.program.name)),
+    }
     runner.keep("runs", journal.to_json())?;
     journals.push(journal);
     match ended {

@@ -7,6 +7,8 @@ mod page;
 mod summary;
 mod warnings;
 
+use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::Command;
@@ -20,9 +22,10 @@ use varve_harness::conditions::{Conditions, Testbed};
 use varve_harness::files::temporary_folder;
 use varve_harness::interrupt::interrupted;
 use varve_harness::machine::{Machine, commit};
-use varve_harness::process::{Signal, ended, log_tail, send_signal, start_logged};
+use varve_harness::process::{Signal, ended, send_signal, start_logged};
 use varve_harness::profile::ProfileArgs;
 use varve_harness::{Error, Result};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::drivers::system::TargetKind;
 use crate::engines::stores;
@@ -31,7 +34,7 @@ use crate::output::figures::{list, number};
 use crate::output::results::{OutputArgs, ResultFile};
 use crate::runs::child;
 use crate::tuning::STEP_STOP_TIMEOUT;
-use crate::usage::require;
+use crate::usage::{ERROR_PREFIX, require};
 
 /// Arguments of `report`.
 #[derive(Debug, Clone, Args)]
@@ -82,6 +85,11 @@ impl SuiteStep {
 
     fn command(&self) -> String {
         format!("varve-bench {}", self.arguments.join(" "))
+    }
+
+    /// Returns a name for the step that stays the same when the report is resumed.
+    fn hash(&self) -> String {
+        format!("{:08x}", xxh3_64(self.command().as_bytes()) as u32)
     }
 }
 
@@ -342,7 +350,8 @@ pub(crate) async fn run(args: &ReportArgs) -> Result<bool> {
             bar.set_message(progress);
         }
         let folder = temporary_folder("varve-report-", args.dir.as_deref())?;
-        let (outcome, error) = match measure(step, folder.path(), &mut interrupt).await {
+        let log = files.join(format!("step-{}.log", step.hash()));
+        let (outcome, error) = match measure(step, folder.path(), &log, &mut interrupt).await {
             Ok(outcome) => (outcome, None),
             Err(Error::Interrupted) => return Err(Error::Interrupted),
             Err(error) => {
@@ -385,10 +394,12 @@ fn announce(steps: usize, seconds: f64) -> ProgressBar {
     bar.with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
-/// Runs a step and returns the document that it writes. At `interrupt` it stops the step.
+/// Runs a step and returns the document that it writes. At `interrupt` it stops the step. If the step
+/// fails, its output is added to the file `kept_log`.
 async fn measure(
     step: &SuiteStep,
     folder: &Path,
+    kept_log: &Path,
     interrupt: impl Future<Output = ()>,
 ) -> Result<Value> {
     let file = folder.join("result.json");
@@ -407,12 +418,24 @@ async fn measure(
         status = child::wait(&mut child) => status?,
     };
     if !status.success() {
-        let tail = log_tail(&log);
-        let mut lines = tail.lines().filter(|line| !line.trim().is_empty());
-        let reason = lines.rfind(|line| !line.starts_with(varve_harness::warnings::PREFIX));
-        return Err(Error::failed(step.section, reason.unwrap_or("no message")));
+        let output = std::fs::read(&log).map_err(Error::io("read", &log))?;
+        let kept = File::options().create(true).append(true).open(kept_log);
+        kept.and_then(|mut it| it.write_all(&output))
+            .map_err(Error::io("write", kept_log))?;
+        let reason = reason_in(&String::from_utf8_lossy(&output));
+        let reason = reason.unwrap_or_else(|| status.to_string());
+        let what = format!("{reason} (the whole output is in {})", kept_log.display());
+        return Err(Error::failed(step.section, what));
     }
     crate::output::results::read(&file)
+}
+
+/// Returns the reason that a failed command gives at the end of its output. It may have several
+/// lines, such as the end of a node's log.
+fn reason_in(output: &str) -> Option<String> {
+    let lines = Vec::from_iter(output.lines());
+    let first = lines.iter().rposition(|it| it.starts_with(ERROR_PREFIX))?;
+    Some(lines[first..].join("\n")[ERROR_PREFIX.len()..].to_owned())
 }
 
 #[cfg(test)]
@@ -433,6 +456,15 @@ mod tests {
                 assert!(parsed.is_ok(), "{}", parsed.unwrap_err());
             }
         }
+    }
+
+    #[test]
+    fn the_reason_of_a_failed_step_is_its_last_error_with_all_lines() {
+        let output = "put: 5 ops/s\nvarve-bench: the results so far are in a.json\n\
+            varve-bench: node n1: exited; the end of its log:\nno space\n";
+        let reason = "node n1: exited; the end of its log:\nno space";
+        assert_eq!(reason_in(output).as_deref(), Some(reason));
+        assert_eq!(reason_in("put: 5 ops/s\n"), None);
     }
 
     #[test]

@@ -165,7 +165,7 @@ fn publish(findings: Findings, runner: &mut Runner) -> Result<()> {
     let faults: Vec<_> = findings.faults.into_values().chain(growing).collect();
     println!("\n{} faults", faults.len());
     faults.iter().for_each(|fault| println!("- {fault}"));
-    runner.is_right &= faults.is_empty();
+    faults.iter().for_each(|fault| runner.fail(fault.clone()));
     runner.keep("tables", json!(table.rows))?;
     let run = json!({
         "faults": faults,

@@ -1,4 +1,4 @@
-//! The figures of all runs of `--vary`, as one table and as plots over the setting.
+//! The figures of all runs of `--vary`, as one table and as plots over the first varied setting.
 
 use std::path::Path;
 
@@ -6,157 +6,276 @@ use itertools::Itertools;
 use serde_json::Value;
 use varve_harness::{Result, warnings};
 
-use super::{Variation, scale};
-use crate::output::figures::{self, list, number, text};
+use super::observations::{self, FIGURES, Figure, Observation};
+use super::{Outcome, Plan, scale};
+use crate::commands::engines::SINGLE_RUN;
+use crate::output::figures::{self, list};
 use crate::output::statistics;
 use crate::output::table::{Table, grouped};
 use crate::plot::{Axis, Estimate, Plot};
 
-/// The plotted figures, each with the end of its file's name, its column, and the label of its axis.
-const FIGURES: [(&str, &str, &str); 5] = [
-    ("rate", "ops/s", "operations per second"),
-    ("p99", "p99 us", "99th percentile (us)"),
-    ("cpu", "CPU us/op", "CPU time for an operation (us)"),
-    ("written", "written/byte", "write amplification"),
-    ("space", "MB on disk", "MB on the disk"),
-];
-
-/// The measurements of one workload at one value of the varied setting.
-struct Observation {
+/// The repeats of one workload at one point: a row of the table, and a point of each plot.
+struct Row {
     step: String,
-    /// The engine or system, and then the other settings of its row, such as the number of keys.
-    names: Vec<String>,
-    /// The index of the varied value.
+    /// The name of its curve.
+    series: String,
+    /// The index of its value of the first varied setting.
     value: usize,
-    /// A number for each of [`FIGURES`], or NaN.
-    figures: [f64; FIGURES.len()],
+    repeats: Vec<Observation>,
 }
 
-pub(super) struct Curves<'v> {
-    variation: &'v Variation,
-    observations: Vec<Observation>,
+impl Row {
+    /// Returns the median of a figure with its interval, if the workload has that figure.
+    fn estimate(&self, figure: Figure) -> Option<statistics::Estimate> {
+        let all = self.repeats.iter().flat_map(|it| &it.figures);
+        let numbers = all.filter(|it| it.0 == figure && it.1.is_finite());
+        statistics::Estimate::of(numbers.map(|it| it.1))
+    }
+
+    fn fell_behind(&self) -> bool {
+        self.repeats.iter().any(|it| it.fell_behind)
+    }
+}
+
+pub(super) struct Curves<'p> {
+    plan: &'p Plan,
+    rows: Vec<Row>,
     caption: String,
     /// The version of each engine, if the runs measured engines.
     versions: Vec<String>,
     warnings: Vec<String>,
 }
 
-impl<'v> Curves<'v> {
+impl<'p> Curves<'p> {
     /// Reads the JSON of the runs so far.
-    pub(super) fn of(variation: &'v Variation, results: &[Value]) -> Self {
-        let mut observations = Vec::new();
-        for (value, result) in results.iter().enumerate() {
-            let suffix = suffix_of(variation, value);
-            let trials = list(&result["trials"])
-                .iter()
-                .flat_map(|it| of_trial(it, value, &suffix));
-            let runs = list(&result["runs"]).iter().map(|it| of_run(it, value));
-            observations.extend(without_common_names(trials.chain(runs).collect()));
+    pub(super) fn of(plan: &'p Plan, outcomes: &[Outcome], is_complete: bool) -> Self {
+        let mut rows: Vec<Row> = Vec::new();
+        let mut common = Vec::new();
+        for Outcome { point, document } in outcomes {
+            let mut observations = observations::read(document);
+            common.push(take_common_names(&mut observations));
+            let value = plan.points[*point].values[0];
+            for observation in observations {
+                let series = series_name(plan, *point, &observation);
+                let step = &observation.step;
+                let is_its =
+                    |row: &&mut Row| (&row.step, &row.series, row.value) == (step, &series, value);
+                match rows.iter_mut().find(is_its) {
+                    Some(row) => row.repeats.push(observation),
+                    None => rows.push(Row {
+                        step: step.clone(),
+                        series,
+                        value,
+                        repeats: vec![observation],
+                    }),
+                }
+            }
         }
-        let first = results.first().unwrap_or(&Value::Null);
-        let load = first["description"]
-            .as_str()
-            .map_or_else(|| figures::settings(&first["runs"][0]), str::to_owned);
-        let Variation { name, values } = variation;
-        let rows = list(&first["rows"]).iter();
-        let versions = rows.filter_map(|row| row["version"].as_str()?.split(';').next());
+        let first = outcomes.first().map_or(&Value::Null, |it| &it.document);
+        let versions = list(&first["rows"]).iter();
+        let versions = versions.filter_map(|row| row["version"].as_str()?.split(';').next());
         let versions = Vec::from_iter(versions.unique().map(str::to_owned));
+        let load = first["description"].as_str().map_or_else(
+            || figures::settings(&first["runs"][0]),
+            |it| it.replace(&format!(" {SINGLE_RUN}."), ""),
+        );
+        // The settings of a load have its clients already.
+        let shared = common.first().into_iter().flatten();
+        let shared = shared.filter(|it| !it.ends_with("client(s)"));
         let caption = format!(
-            "At {name}={}: {load} {} {}",
-            values[0],
+            "{} At {}: {}{load} {} {}",
+            describe_points(plan, &rows),
+            plan.label(0, 0),
+            shared.map(|it| format!("{it}, ")).join(""),
             figures::machine(&first["machine"]),
             versions.join(", ")
         );
+        let mut warnings = warnings_of(plan, outcomes);
+        if !is_complete {
+            let count = plan.points.len() * plan.repeats;
+            warnings.push(format!(
+                "the experiment ended after {} of {count} runs",
+                outcomes.len()
+            ));
+        }
         Self {
-            variation,
-            observations,
+            plan,
+            rows,
             caption,
             versions,
-            warnings: warnings_of(variation, results),
+            warnings,
         }
     }
 
     /// Prints the table, and saves a plot of each figure of each step.
-    pub(super) fn publish(&self, folder: &Path) -> Result<()> {
-        let Variation { name, values } = self.variation;
-        let mut table = Table::new(
-            &format!("step,of,{}", name.replace(',', " ")),
-            &FIGURES.map(|it| it.1).join(","),
-        );
-        let scale = scale::axis(name, values);
-        for step in self.observations.iter().map(|it| &it.step).unique() {
-            let mut all = Vec::from_iter(self.observations.iter().filter(|it| it.step == *step));
-            if let Some((_, places)) = &scale {
-                all.sort_by(|a, b| places[a.value].total_cmp(&places[b.value]));
-            }
-            let title = format!("{step} by {name}");
-            let mut plots = FIGURES.map(|(.., label)| match &scale {
-                Some((x, _)) => Plot::curves(&title, &self.caption, x.clone(), Axis::linear(label)),
-                None => Plot::bars(&title, &self.caption, Axis::linear(label)),
-            });
-            for (names, value) in all.iter().map(|it| (&it.names, it.value)).unique() {
-                let repeats = all
-                    .iter()
-                    .filter(|it| it.names == *names && it.value == value);
-                let series = names.join(", ");
-                table.cell(step).cell(&series).cell(&values[value]);
-                for (figure, plot) in plots.iter_mut().enumerate() {
-                    let numbers = repeats.clone().map(|it| it.figures[figure]);
-                    let found = statistics::Estimate::of(numbers.filter(|it| it.is_finite()));
-                    table.cell(found.map_or("-".into(), |it| grouped(it.median)));
-                    match (
-                        found.map(|it| Estimate::new(it.median, it.low, it.high)),
-                        &scale,
-                    ) {
-                        (Some(y), Some((_, places))) => plot.add(&series, places[value], y),
-                        (Some(y), None) => plot.add_bar(&series, &values[value], y),
-                        (None, _) => {}
-                    }
+    pub(super) fn publish(mut self, folder: &Path) -> Result<()> {
+        if self.rows.is_empty() {
+            return Ok(());
+        }
+        let variation = &self.plan.variations[0];
+        let scale = scale::axis(&variation.name, &variation.values);
+        let steps = Vec::from_iter(self.rows.iter().map(|it| it.step.clone()).unique());
+        if let Some((_, places)) = &scale {
+            self.rows
+                .sort_by(|a, b| places[a.value].total_cmp(&places[b.value]));
+        }
+        self.rows
+            .sort_by_key(|row| steps.iter().position(|it| *it == row.step));
+        for rows in self.rows.chunk_by(|a, b| a.step == b.step) {
+            for figure in FIGURES {
+                let plot = self.plot(rows, figure, scale.as_ref());
+                if !plot.is_empty() {
+                    plot.save(folder, &format!("{}-{}", rows[0].step, figure.file))?;
                 }
             }
-            for (plot, (figure, ..)) in plots.iter_mut().zip(FIGURES).filter(|it| !it.0.is_empty())
-            {
-                plot.add_warnings(&self.warnings);
-                plot.save(folder, &format!("{step}-{figure}"))?;
-            }
         }
-        if !self.observations.is_empty() {
-            table.print();
-            if !self.versions.is_empty() {
-                println!("\n{}", self.versions.join(", "));
-            }
-            warnings::print(&self.warnings);
-            println!("\n{} has the plots over {name}", folder.display());
+        self.table().print();
+        if !self.versions.is_empty() {
+            println!("\n{}", self.versions.join(", "));
         }
+        warnings::print(&self.warnings);
+        println!(
+            "\n{} has the plots over {}",
+            folder.display(),
+            variation.name
+        );
         Ok(())
+    }
+
+    /// Plots a figure of one step: as curves if there is a `scale`, and otherwise as bars.
+    fn plot(&self, rows: &[Row], figure: Figure, scale: Option<&(Axis, Vec<f64>)>) -> Plot {
+        let variation = &self.plan.variations[0];
+        let title = format!("{} by {}", rows[0].step, variation.name);
+        let y = Axis::linear(figure.axis);
+        let mut plot = match scale {
+            Some((x, _)) => Plot::curves(&title, &self.caption, x.clone(), y),
+            None => Plot::bars(&title, &self.caption, y),
+        };
+        for row in rows {
+            let Some(found) = row.estimate(figure) else {
+                continue;
+            };
+            let y = Estimate::new(found.median, found.low, found.high);
+            match scale {
+                Some((_, places)) if row.fell_behind() => {
+                    plot.add_apart(&row.series, places[row.value], y)
+                }
+                Some((_, places)) => plot.add(&row.series, places[row.value], y),
+                None => plot.add_bar(&row.series, &self.value_of(row), y),
+            }
+        }
+        plot.add_warnings(&self.warnings);
+        plot
+    }
+
+    fn value_of(&self, row: &Row) -> String {
+        let value = &self.plan.variations[0].values[row.value];
+        let remark = if row.fell_behind() {
+            " (fell behind)"
+        } else {
+            ""
+        };
+        format!("{value}{remark}")
+    }
+
+    fn table(&self) -> Table {
+        let is_known = |figure: &Figure| self.rows.iter().any(|it| it.estimate(*figure).is_some());
+        let figures = Vec::from_iter(FIGURES.into_iter().filter(is_known));
+        let name = self.plan.variations[0].name.replace(',', " ");
+        let columns = figures.iter().map(|it| it.column).join(",");
+        let mut table = Table::new(&format!("step,of,{name}"), &columns);
+        for row in &self.rows {
+            table
+                .cell(&row.step)
+                .cell(&row.series)
+                .cell(self.value_of(row));
+            for figure in &figures {
+                table.cell(
+                    row.estimate(*figure)
+                        .map_or("-".into(), |it| grouped(it.median)),
+                );
+            }
+        }
+        table
     }
 }
 
-/// Returns the warnings of all runs. If only some runs gave a warning, it is prefixed with their
-/// values of the varied setting.
-fn warnings_of(variation: &Variation, results: &[Value]) -> Vec<String> {
-    let of_run = |(value, result)| {
-        let suffix = suffix_of(variation, value);
-        let warnings = figures::warnings(result).into_iter();
-        Vec::from_iter(warnings.map(|it| without_setting(&it, &suffix)))
+/// Says what the points of the plots and their error bars are.
+fn describe_points(plan: &Plan, rows: &[Row]) -> String {
+    let repeats = plan.repeats;
+    let mut text = match statistics::Estimate::of((0..repeats).map(|it| it as f64)) {
+        Some(it) if repeats > 1 => format!(
+            "Medians of {repeats} interleaved repeats with {:.0} % confidence intervals.",
+            it.confidence * 100.0
+        ),
+        _ => "One run for each point.".to_owned(),
     };
-    let of_runs = Vec::from_iter(results.iter().enumerate().map(of_run));
-    let with_values = |warning: &String| {
-        let runs = variation.values.iter().zip(&of_runs);
-        let values = Vec::from_iter(runs.filter(|it| it.1.contains(warning)).map(|it| &it.0[..]));
-        if values.len() == of_runs.len() {
-            return warning.clone();
-        }
-        format!("at {}={}: {warning}", variation.name, values.join(","))
-    };
-    of_runs.iter().flatten().unique().map(with_values).collect()
+    if rows.iter().any(Row::fell_behind) {
+        text += " At hollow points, the system fell behind the rate.";
+    }
+    text
 }
 
-/// Returns the suffix that a varied engine setting adds to the engine's name in the run for this
-/// value.
-fn suffix_of(variation: &Variation, value: usize) -> String {
-    let setting = variation.name.rsplit(':').next().unwrap_or_default();
-    format!(":{setting}={}", variation.values[value])
+/// Returns the name of an observation's curve, with the values of all varied settings but the first.
+fn series_name(plan: &Plan, point: usize, observation: &Observation) -> String {
+    let names = observation.names.iter().chain(&observation.kind);
+    let names = names.map(|it| without_varied_settings(plan, point, it));
+    let further = Some(plan.label(point, 1)).filter(|it| !it.is_empty());
+    names.chain(further).join(", ")
+}
+
+/// Returns the warnings of all runs. If only some points gave a warning, it is prefixed with them.
+fn warnings_of(plan: &Plan, outcomes: &[Outcome]) -> Vec<String> {
+    let of_run = |outcome: &Outcome| {
+        let point = outcome.point;
+        let warnings = figures::warnings(&outcome.document).into_iter();
+        warnings.map(move |it| {
+            (
+                without_varied_settings(plan, point, &without_figure(it)),
+                point,
+            )
+        })
+    };
+    let all = Vec::from_iter(outcomes.iter().flat_map(of_run).unique());
+    let measured = outcomes.iter().map(|it| it.point).unique().count();
+    let with_points = |warning: &String| {
+        let points = Vec::from_iter(all.iter().filter(|it| it.0 == *warning).map(|it| it.1));
+        if points.len() == measured {
+            return warning.clone();
+        }
+        let labels = points
+            .iter()
+            .map(|point| plan.label(*point, 0))
+            .join(" and ");
+        format!("at {labels}: {warning}")
+    };
+    all.iter()
+        .map(|it| &it.0)
+        .unique()
+        .map(with_points)
+        .collect()
+}
+
+/// Removes the figure from a warning about noise, so that those of all runs become one.
+fn without_figure(warning: String) -> String {
+    let kinds = [
+        ("the machine was busy", ""),
+        ("the rate is uncertain", " within a run: raise --duration"),
+    ];
+    let shortened = kinds.iter().find_map(|(kind, advice)| {
+        let (subject, _) = warning.split_once(kind)?;
+        Some(format!("{subject}{kind}{advice}"))
+    });
+    shortened.unwrap_or(warning)
+}
+
+/// Removes the settings of a point from the name of an engine in `text`.
+fn without_varied_settings(plan: &Plan, point: usize, text: &str) -> String {
+    plan.settings(point)
+        .fold(text.to_owned(), |text, (name, value)| {
+            let setting = name.rsplit(':').next().unwrap_or_default();
+            without_setting(&text, &format!(":{setting}={value}"))
+        })
 }
 
 /// Removes a setting such as `:gc_pace=3` from the engine's name in `text`. Other settings may follow it.
@@ -169,75 +288,70 @@ fn without_setting(text: &str, setting: &str) -> String {
     }
 }
 
-/// Returns an observation for each step of a trial of `engines` or `replay`. `suffix` is stripped
-/// from the engine's name.
-fn of_trial(trial: &Value, value: usize, suffix: &str) -> Vec<Observation> {
-    let case = &trial["case"];
-    let outcome = &trial["outcome"];
-    let kind = if case["pipelined"] == true {
-        "in flight"
-    } else {
-        "threads"
-    };
-    let names = vec![
-        without_setting(text(&case["row"]), suffix),
-        format!("{} keys", grouped(number(&case["keys"]))),
-        format!("{} {kind}", case["in_flight"]),
-    ];
-    let fields = outcome.as_object().into_iter().flatten();
-    let steps = fields.filter(|(_, it)| it["per_second"].is_number());
-    let observation = |(step, it): (&String, &Value)| Observation {
-        step: step.clone(),
-        names: names.clone(),
-        value,
-        figures: [
-            &it["per_second"],
-            &it["latency_us"][1],
-            &it["cpu_us"],
-            &it["write_amplification"],
-            &it["space_mb"],
-        ]
-        .map(number),
-    };
-    steps.map(observation).collect()
-}
-
-/// Returns the observation for a run of `load` or `compare`.
-fn of_run(run: &Value, value: usize) -> Observation {
-    let none = &Value::Null;
-    Observation {
-        step: text(&run["op"]).to_owned(),
-        names: vec![
-            text(&run["target"]).to_owned(),
-            format!("{} client(s)", run["clients"]),
-            format!("{} a second", run["rate"]),
-        ],
-        value,
-        figures: [
-            &run["ops_per_sec"],
-            &run["p99_us"],
-            &run["cpu_us_per_op"],
-            none,
-            none,
-        ]
-        .map(number),
-    }
-}
-
-/// Removes the labels that all observations at one varied value share, except for the name of the
-/// engine or system.
-fn without_common_names(mut all: Vec<Observation>) -> Vec<Observation> {
+/// Removes and returns the names that all observations of a run share, except for that of the engine
+/// or system.
+fn take_common_names(all: &mut [Observation]) -> Vec<String> {
+    let mut common = Vec::new();
     for at in (1..all.first().map_or(0, |it| it.names.len())).rev() {
         if all.iter().map(|it| &it.names[at]).all_equal() {
+            common.insert(0, all[0].names[at].clone());
             all.iter_mut().for_each(|it| drop(it.names.remove(at)));
         }
     }
-    all
+    common
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
+    use super::super::plan::tests::plan;
     use super::*;
+
+    #[test]
+    fn further_settings_name_the_curves_and_the_caption_has_the_keys_without_any_warning() {
+        let plan = plan("engines btree", &["batch=1,2", "btree:gc_pace=3,4"], 3).unwrap();
+        let outcome = |(repeat, point): (usize, usize)| {
+            let row = format!("btree:gc_pace={}", 3 + point % 2);
+            let case = json!({"row": row, "keys": 5000, "in_flight": 1});
+            let outcome = json!({"load": {"per_second": 10 * point + repeat}});
+            let description = format!("Small values. {SINGLE_RUN}.");
+            let document =
+                json!({"description": description, "trials": [{"case": case, "outcome": outcome}]});
+            Outcome { point, document }
+        };
+        let curves = Curves::of(&plan, &Vec::from_iter(plan.turns().map(outcome)), true);
+        assert!(curves.warnings.is_empty());
+        let caption = &curves.caption;
+        assert!(caption.starts_with("Medians of 3 interleaved"), "{caption}");
+        assert!(
+            caption.contains("5,000 keys") && !caption.contains(SINGLE_RUN),
+            "{caption}"
+        );
+        let csv = curves.plot(&curves.rows, FIGURES[0], None).csv();
+        assert_eq!(csv.lines().count(), 5);
+        assert!(
+            csv.contains("\"btree, btree:gc_pace=4\",2,31,30,32,"),
+            "{csv}"
+        );
+    }
+
+    #[test]
+    fn warnings_about_noise_stand_once_with_the_points_that_they_concern() {
+        let plan = plan("load", &["keys=1,2,3"], 1).unwrap();
+        let busy = |cores| format!("the machine was busy: other programs used {cores} cores");
+        let all = [
+            vec![busy(1), "odd".into()],
+            vec![busy(2)],
+            vec![busy(3), "odd".into()],
+        ];
+        let outcomes = all.iter().enumerate().map(|(point, warnings)| {
+            let document = json!({"warnings": warnings});
+            Outcome { point, document }
+        });
+        let expected = ["the machine was busy", "at keys=1 and keys=3: odd"];
+        assert_eq!(warnings_of(&plan, &Vec::from_iter(outcomes)), expected);
+    }
 
     #[test]
     fn the_varied_setting_is_removed_wherever_it_stands_in_a_name() {

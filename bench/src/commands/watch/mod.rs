@@ -76,7 +76,7 @@ pub(crate) async fn measure(
             let mut next = Some(args.rate);
             while let Some(rate) = next {
                 let run = fanout.measure(rate).await?;
-                runner.is_right &= run.violations == 0;
+                runner.check_answers(program.name, run.violations == 0);
                 runner.keep("runs", json!(run))?;
                 runs.push(run);
                 next = next_rate(args, &runs[first..]);

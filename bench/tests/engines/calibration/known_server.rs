@@ -112,6 +112,12 @@ fn injected_errors_wrong_answers_and_delays_are_reported_accurately() {
         "{printed}"
     );
     assert_eq!(result["sound"], false);
+    let reason = "redis gave wrong answers or lost writes";
+    assert_eq!(result["failures"][0], reason);
+    assert!(
+        printed.ends_with(&format!("varve-bench: {reason}\n")),
+        "{printed}"
+    );
     let run = &result["runs"][0];
     assert_eq!(run["ops"], 198);
     assert!(
@@ -119,6 +125,20 @@ fn injected_errors_wrong_answers_and_delays_are_reported_accurately() {
         "{run}"
     );
     assert!(run["ops_per_sec"].as_f64() <= Some(510.0), "{run}");
+}
+
+#[test]
+fn a_load_without_any_success_fails_with_the_servers_error() {
+    let (result, ..) = load(
+        "--clients 2 -p operationcount=20 --op put",
+        |command, _| match command {
+            "SET" => Treatment::Refuse,
+            _ => AT_ONCE,
+        },
+    );
+    let reason = "redis put: every operation failed or got a wrong answer, such as: refused";
+    assert_eq!(result["failures"][0], reason);
+    assert!(result["runs"][0]["times_etcd_documented"].is_null());
 }
 
 #[test]

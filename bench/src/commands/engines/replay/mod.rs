@@ -32,7 +32,6 @@ use self::playback::{Playback, Schedule};
 use self::player::Player;
 use self::upkeep::with_upkeep;
 use super::args::StepArgs;
-use super::flame::profiled;
 use super::results::{Case, RowResults};
 use super::series::{PROBE, SeriesPlan};
 use super::timeline::Timeline;
@@ -44,6 +43,7 @@ use crate::host::noise::Neighbours;
 use crate::output::results::OutputArgs;
 use crate::output::table::grouped;
 use crate::runs::child::{self, PartArgs};
+use crate::runs::flame::profiled;
 use crate::usage::require;
 
 /// The workload name under which a trace replay appears in results and flame graphs.

@@ -1,0 +1,197 @@
+//! Tests that the results of `load` and `compare` say what the nodes have really done.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use varve_harness::node::NodeProcess;
+use varve_harness::process::{NodeFlags, free_ports, url};
+
+use crate::{bench, read, text};
+
+const SHORT: &str = "--keys 100 --clients 8 --duration 500ms --warmup 0 --json a.json";
+
+fn varve() -> String {
+    let programs = varve_testing::programs::build(&["varve"], &[]);
+    programs.join("varve").display().to_string()
+}
+
+/// Returns a short load on nodes that the command starts.
+fn on_new_nodes(folder: &Path, line: &str) -> Command {
+    bench(folder, &format!("{line} {SHORT} --varve {}", varve()))
+}
+
+/// Runs a command that must succeed, and returns its output and its JSON.
+fn results(folder: &Path, command: &mut Command) -> (String, Value) {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+    (text(&output), read(&folder.join("a.json")))
+}
+
+/// Starts a node in `folder`, and returns it with its endpoint once it is healthy.
+fn running_node(folder: &Path) -> (NodeProcess, String) {
+    let ports = free_ports(2).unwrap();
+    let [client, peer] = [0, 1].map(|at| format!("127.0.0.1:{}", ports[at]));
+    let flags = NodeFlags {
+        name: "n1",
+        data_dir: &folder.join("n1"),
+        client: &client,
+        peer: &peer,
+        advertised_peer: &peer,
+        initial_cluster: &format!("n1={}", url(&peer)),
+        initial_cluster_state: "new",
+    };
+    let extra = ["--wal-group-kib=64".to_owned()];
+    let node = flags.start(
+        NodeProcess::command(varve()),
+        &extra,
+        &folder.join("n1.log"),
+    );
+    let node = NodeProcess(node.unwrap());
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let started = Instant::now();
+    while !matches!(
+        runtime.block_on(varve_harness::http::get(&client, "/health")),
+        Ok((200, _))
+    ) {
+        assert!(
+            started.elapsed() < Duration::from_secs(120),
+            "the node does not start"
+        );
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    (node, client)
+}
+
+#[test]
+fn only_durable_writes_get_a_verdict_against_etcds_documented_rate() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    let (printed, result) = results(
+        folder,
+        &mut on_new_nodes(folder, "load --nodes 1 --op put,get,mixed"),
+    );
+    assert_eq!(
+        printed.matches("that etcd documents").count(),
+        1,
+        "{printed}"
+    );
+    let intervals =
+        [0, 1, 2].map(|at| result["runs"][at]["times_etcd_documented_interval"].is_array());
+    assert_eq!(intervals, [true, false, false]);
+
+    let unsynced = "load --nodes 1 --varve-arg=--unsafe-no-fsync";
+    let (printed, result) = results(folder, &mut on_new_nodes(folder, unsynced));
+    assert!(
+        printed.contains(" 0 WAL syncs") && printed.contains("NOT DURABLE"),
+        "{printed}"
+    );
+    assert!(!printed.contains("that etcd documents"), "{printed}");
+    assert!(result["runs"][0]["times_etcd_documented"].is_null());
+    assert_eq!(result["runs"][0]["node_settings"]["disk"], "unsynced");
+    assert!(result["warnings"].to_string().contains("not durable"));
+}
+
+#[test]
+fn no_variable_reaches_a_node_without_being_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut command = on_new_nodes(folder.path(), "compare varve --op put");
+    command.env("VARVE_WAL_GROUP_KIB", "8");
+    command.env("ETCD_UNSAFE_NO_FSYNC", "true");
+    command.env("VARVE_ENGINE", "memory");
+    let (printed, result) = results(folder.path(), &mut command);
+    assert!(
+        printed.contains("no quota, except --engine=memory"),
+        "{printed}"
+    );
+    let settings = &result["runs"][0]["node_settings"];
+    assert_eq!(settings["engine"], "memory");
+    assert_eq!(settings["wal-group-kib"], "4096");
+    assert_ne!(settings["disk"], "unsynced");
+    assert!(
+        result["warnings"]
+            .to_string()
+            .contains("VARVE_WAL_GROUP_KIB")
+    );
+}
+
+#[test]
+fn two_generators_with_keys_of_their_own_load_one_node_and_count_its_syncs() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_node, endpoint) = running_node(folder.path());
+    let mix = "-p readproportion=4 -p updateproportion=4 -p deleteproportion=1 -p scanproportion=1";
+    let generate = |prefix: &str| {
+        let own = tempfile::tempdir().unwrap();
+        let load = format!("load --endpoints {endpoint} --prefix {prefix} {SHORT}");
+        let (printed, result) = results(own.path(), &mut bench(own.path(), &load));
+        assert!(printed.contains("WAL syncs for"), "{printed}");
+        assert_eq!(result["runs"][0]["node_settings"]["wal-group-kib"], "64");
+        let (printed, _) = results(own.path(), &mut bench(own.path(), &format!("{load} {mix}")));
+        assert!(
+            printed.contains("every acknowledged write is there"),
+            "{printed}"
+        );
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| generate("host1"));
+        generate("host2/");
+    });
+}
+
+#[test]
+fn each_point_of_an_experiment_runs_with_all_its_settings() {
+    let folder = tempfile::tempdir().unwrap();
+    let line = "compare varve --op put --repeats 2 --varve-arg=--disk=psync \
+        --vary varve:wal-group-window-us=0,500 --vary varve-arg=--wal-group-kib=16";
+    let (_, result) = results(folder.path(), &mut on_new_nodes(folder.path(), line));
+    let ran = result["results"].as_array().unwrap().iter().map(|it| {
+        let settings = &it["runs"][0]["node_settings"];
+        ["disk", "wal-group-kib", "wal-group-window-us"].map(|it| settings[it].as_str().unwrap())
+    });
+    let expected = ["0", "500", "500", "0"].map(|window| ["psync", "16", window]);
+    assert_eq!(Vec::from_iter(ran), expected);
+}
+
+#[test]
+fn two_varves_with_flags_of_their_own_are_compared_and_their_costs_show_the_difference() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut command = on_new_nodes(folder.path(), "compare --op put --value-size 3000");
+    command.args([
+        "varve --wal-group-kib=4",
+        "varve --wal-group-window-us=50000",
+    ]);
+    let (printed, result) = results(folder.path(), &mut command);
+    assert!(printed.contains("except --wal-group-kib=4\n"), "{printed}");
+    assert!(printed.contains("CPU us/op by thread: "), "{printed}");
+    let costs = &result["runs"][1]["costs"];
+    let figure = |name: &str| costs[name].as_f64().unwrap();
+    assert!(figure("syncs_per_sec") <= 25.0, "{costs}");
+    assert!(
+        figure("writes_per_sync") > 1.0 && figure("log_bytes_per_op") > 3000.0,
+        "{costs}"
+    );
+    assert!(figure("generator_us_per_op") > 0.0, "{costs}");
+    assert!(
+        costs["thread_us_per_op"]["varve-log"].is_number(),
+        "{costs}"
+    );
+}
+
+#[test]
+fn load_gives_the_medians_of_its_repeats() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_, result) = results(
+        folder.path(),
+        &mut on_new_nodes(folder.path(), "load --nodes 1 --repeats 3"),
+    );
+    let runs = result["runs"].as_array().unwrap().iter();
+    let mut factors = Vec::from_iter(runs.map(|it| it["times_etcd_documented"].as_f64().unwrap()));
+    factors.sort_by(f64::total_cmp);
+    let median = &result["medians"][0];
+    assert_eq!(median["times_etcd_documented"], factors[1]);
+    assert_eq!(
+        median["times_etcd_documented_interval"],
+        serde_json::json!([factors[0], factors[2]])
+    );
+}
