@@ -50,13 +50,9 @@ pub(crate) fn name_of(choice: impl ValueEnum) -> String {
 
 /// Returns the value that a node takes for the flag `name`, if it is among `flags`.
 pub(crate) fn last_value<'f>(flags: &'f [String], name: &str) -> Option<&'f str> {
-    let values =
-        flags
-            .iter()
-            .enumerate()
-            .filter_map(|(at, flag)| match flag.strip_prefix(name)? {
-                "" => flags.get(at + 1).map(String::as_str),
-                rest => rest.strip_prefix('='),
-            });
-    values.last()
+    let value = |(at, flag): (usize, &'f String)| match flag.strip_prefix(name)? {
+        "" => flags.get(at + 1).map(String::as_str),
+        rest => rest.strip_prefix('='),
+    };
+    flags.iter().enumerate().rev().find_map(value)
 }
