@@ -202,3 +202,14 @@ testOnEveryRoute('a follower\'s page moves the leader, and so does its command',
   await runShown(`${await tab.sees('#question code')} --insecure-skip-tls-verify`);
   await eventually(async () => assert.ok(await own.isLeader()));
 });
+
+test('a copied command keeps a no-break space', async (t) => {
+  const node = await startNode(t);
+  await node.putAll(['a\u00a0b', 'a b']);
+  const tab = await openEditor(t, node.url, 'a%C2%A0b');
+  await tab.fill('#question textarea', '1\u00a0kB');
+  await tab.sees('#question code', 'kB');
+  await tab.click('#question button', 'Copy');
+  await runShown(await tab.page.evaluate(() => getSelection().toString()));
+  assert.deepEqual([(await node.get('a\u00a0b')).value, (await node.get('a b')).value], ['1\u00a0kB', 'v']);
+});

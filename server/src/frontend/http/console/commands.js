@@ -1,11 +1,12 @@
 // The commands of `varvectl` that the page shows. Each word is given as bytes, and stays one word in a shell.
 
 /**
- * Returns whether bytes are text without hidden characters.
+ * Returns whether bytes are text without hidden characters. Those include the no-break space, which a browser copies
+ * as an ordinary one.
  * @param {string} bytes
  */
 function isLegible(bytes) {
-  return readable(bytes) === textOf(bytes);
+  return readable(bytes, HIDDEN_IN_NAME) === textOf(bytes);
 }
 
 /** @param {string} word */
