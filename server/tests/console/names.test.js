@@ -91,3 +91,12 @@ test('a link may be written by hand', async (t) => {
   await tab.visit('#key=/中文&rev=<b>');
   await tab.sees('#key', 'The history has no such version');
 });
+
+test('the quotes of a prefix do not become part of a new key', async (t) => {
+  const node = await startNode(t);
+  const tab = await openTab(t, `${node.url}/#prefix=/a/my%20`);
+  await tab.click('#entries button', 'New key…');
+  await tab.append('#question input', 'my file');
+  await tab.confirm();
+  assert.notEqual(await node.get('/a/my file'), null);
+});

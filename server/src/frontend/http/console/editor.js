@@ -72,8 +72,10 @@ function putCommand(key, revision, flags, value) {
  * @returns {Question}
  */
 function creation(prefix) {
+  // Text after a closing quote would make the quotes part of the key, so a quoted last part is left out.
+  const start = QUOTED.test(nameOf(prefix.slice(directoryOf(prefix).length))) ? directoryOf(prefix) : prefix;
   const name = /** @type {HTMLInputElement} */ (
-    h('input.mono', { name: 'key', value: nameOf(prefix), required: true, autocomplete: 'off', spellcheck: 'false' }));
+    h('input.mono', { name: 'key', value: nameOf(start), required: true, autocomplete: 'off', spellcheck: 'false' }));
   const value = valueField('', false);
   return {
     heading: 'New key',
