@@ -213,3 +213,13 @@ test('a copied command keeps a no-break space', async (t) => {
   await runShown(await tab.page.evaluate(() => getSelection().toString()));
   assert.deepEqual([(await node.get('a\u00a0b')).value, (await node.get('a b')).value], ['1\u00a0kB', 'v']);
 });
+
+test('the shown command revokes a lease with a negative id', async (t) => {
+  const node = await startNode(t);
+  await node.call('lease/grant', { ID: -21, TTL: 600 });
+  await node.put('k', 'v', -21);
+  const tab = await openTab(t, node.url);
+  await tab.click('.lease button', 'Revoke…');
+  await runShown(await tab.sees('#question code'));
+  assert.equal(await node.get('k'), null);
+});

@@ -117,7 +117,8 @@ function revocation(id, named) {
     heading: `Revoke the lease ${idOf(id)}?`,
     fields: list,
     action: 'Revoke',
-    toCommand: () => command('lease', 'revoke', idOf(id)),
+    // `varvectl` reads the id as a signed number.
+    toCommand: () => command('lease', 'revoke', ...operands(BigInt(id).toString(16))),
     check: async () => {
       const lease = await readLease(id);
       if (!lease) throw new Refusal('requested lease not found');
