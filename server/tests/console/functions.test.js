@@ -39,7 +39,7 @@ function checkedDiff(before, after) {
 
 test('every key has a name that can be typed, and that stands for it', () => {
   const texts = ['/', '\\', '\'', '$\'', 'x41', 'u200d', 'U0001f600', ' ', '\n', '\u00a0', '\u200d', '\ufe0f', '\u{e0061}', '中', '👩'];
-  const pieces = [...texts.map(bytesOf), '\0', '\xff', '\xe4\xb8'];
+  const pieces = [...[...texts, 'e', '\u0301'].map(bytesOf), '\0', '\xff', '\xe4\xb8'];
   for (let round = 0; round < 5000; round += 1) {
     const key = randomList(below(7), pieces).join('');
     const name = nameOf(key);

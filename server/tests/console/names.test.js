@@ -16,6 +16,8 @@ const NAMES = [
   ['/odd/C:d\\bin', '/odd/C:d\\bin'],
   ['/odd/a\u200bb', '/odd/$\'a\\u200bb\''],
   ['/odd/a\\u200bb', '/odd/a\\u200bb'],
+  ['/odd/\u00e9', '/odd/\u00e9'],
+  ['/odd/e\u0301', '/odd/$\'e\\u0301\''],
   ['/odd/a ', '/odd/$\'a \''],
   [Buffer.concat([Buffer.from('/中文/'), Buffer.from([0xff, 0])]), '/中文/$\'\\xff\\x00\''],
 ];

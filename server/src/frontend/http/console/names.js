@@ -13,6 +13,8 @@ const HIDDEN = String.raw`[\p{C}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Point}]`;
 // These capture an emoji, or else match a character to escape. In a name, that includes spaces that look like U+0020.
 const HIDDEN_IN_TEXT = new RegExp(`(${EMOJI})|${HIDDEN}`, 'gu');
 const HIDDEN_IN_NAME = new RegExp(String.raw`(${EMOJI})|${HIDDEN}|(?! )\p{Zs}`, 'gu');
+/** In a name that is not in Unicode's composed form, the combining characters are escaped too. */
+const HIDDEN_IN_DECOMPOSED = new RegExp(String.raw`${HIDDEN_IN_NAME.source}|[\p{M}\u1100-\u11ff]`, 'gu');
 
 const QUOTED = /^\$'(.*)'$/s;
 const ESCAPE = /\\(?:x([\da-fA-F]{2})|u([\da-fA-F]{4})|U(00(?:0[\da-fA-F]|10)[\da-fA-F]{4})|([\\']))/g;
@@ -85,9 +87,12 @@ function preview(bytes, length) {
  */
 function nameOf(key) {
   const nameOfPart = (/** @type {string} */ part) => {
-    const name = readable(part, HIDDEN_IN_NAME);
-    const isPlain = name === textOf(part) && name === name.trim() && !QUOTED.test(name);
-    return isPlain ? name : `$'${readable(part.replace(/[\\']/g, '\\$&'), HIDDEN_IN_NAME)}'`;
+    const text = textOf(part);
+    // A letter and a combining accent look like the one character that a keyboard types.
+    const hidden = text === text?.normalize() ? HIDDEN_IN_NAME : HIDDEN_IN_DECOMPOSED;
+    const name = readable(part, hidden);
+    const isPlain = name === text && name === name.trim() && !QUOTED.test(name);
+    return isPlain ? name : `$'${readable(part.replace(/[\\']/g, '\\$&'), hidden)}'`;
   };
   return key.split('/').map(nameOfPart).join('/');
 }
