@@ -27,6 +27,17 @@ async function assertOpens(tab, name, value) {
   await tab.seesOnly('#key h2', [name]);
 }
 
+/** Runs in the page. Returns the distance of each slash in an element from the left. */
+function slashPositions(element) {
+  const texts = [element, ...element.querySelectorAll('*')].flatMap((node) => [...node.childNodes]).filter(({ data }) => data);
+  return texts.flatMap((text) => [...text.data.matchAll('/')].map(({ index }) => {
+    const range = document.createRange();
+    range.setStart(text, index);
+    range.setEnd(text, index + 1);
+    return range.getBoundingClientRect().left;
+  }));
+}
+
 testOnEveryRoute('a name that is typed as shown finds its key', async (t, urlOf) => {
   const node = await startNode(t);
   const tab = await openTab(t, await urlOf(node));
@@ -101,4 +112,24 @@ test('the quotes of a prefix do not become part of a new key', async (t) => {
   await tab.append('#question input', 'my file');
   await tab.confirm();
   assert.notEqual(await node.get('/a/my file'), null);
+});
+
+test('the parts of a name in a right-to-left script stay in their order', async (t) => {
+  const node = await startNode(t);
+  const tab = await openTab(t, node.url);
+  await tab.sees('#changes', 'New changes appear here');
+  await node.put('/שלום/1/2', 'v', await node.grant(600));
+  const assertInOrder = async (selector) => {
+    const slashes = await (await tab.find(selector, 'שלום')).evaluate(slashPositions);
+    assert.deepEqual(slashes, slashes.toSorted((a, b) => a - b), selector);
+  };
+  await assertInOrder('.change .name');
+  await assertInOrder('.lease .name');
+  await tab.click('.lease button', 'Revoke…');
+  await assertInOrder('#question pre');
+  await tab.click('#question button', 'Cancel');
+  await tab.click('.change');
+  await assertInOrder('#key h2');
+  await tab.click('#key button', 'Delete…');
+  await assertInOrder('#question p.mono');
 });

@@ -84,7 +84,7 @@ function changeRow({ serial, time, isDeletion, key, revision, value }) {
   return h('a.change', { href: toKey(key), 'data-key': serial },
     h('time', null, new Date(time).toLocaleTimeString('en-GB')),
     h(`span.kind.${isDeletion ? 'bad' : 'good'}`, null, isDeletion ? 'delete' : 'put'),
-    h('span.name', { title: nameOf(key) }, nameOf(key)),
+    h('span.name', { title: nameOf(key) }, orderedName(key)),
     h('span.soft.value', null, value),
     h('span.soft.revision', null, whole(revision)));
 }
@@ -115,7 +115,7 @@ function olderChanges({ prefix, rows, count, first, listed }) {
 function showChanges() {
   if (!feed) return;
   const { prefix, rows, listed, isConnected, error } = feed;
-  show('changes', title('Live changes', h('span.soft.mono', null, nameOf(prefix))),
+  show('changes', title('Live changes', h('span.soft.mono', null, orderedName(prefix))),
     Boolean(error) && failure(error, DENIED),
     !error && !rows.length && h('p.soft', null, isConnected ? 'New changes appear here.' : 'Connecting…'),
     h('div.list', { 'data-key': `changes of ${prefix}` },

@@ -95,7 +95,7 @@ function showKey() {
   const newest = listed?.versions[0];
   const isAlive = newest && !newest.isDeletion;
   show('key',
-    h('div.title', null, h('h2.mono', null, nameOf(key)),
+    h('div.title', null, h('h2.mono', null, orderedName(key)),
       isAlive && changeButton('Edit…', () => edit(key, newest)),
       isAlive && changeButton('Delete…', () => deletion(key, newest)),
       h('button', { type: 'button', onclick: () => drawer.close() }, 'Close')),

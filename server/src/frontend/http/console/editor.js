@@ -117,7 +117,7 @@ function deletion(key, version) {
   return {
     heading: 'Delete this key?',
     fields: [
-      h('p.mono', null, nameOf(key)),
+      h('p.mono', null, orderedName(key)),
       h('p.soft', null, `Its newest value, version ${whole(version.number)}:`),
       h('pre', null, preview(version.value, 400)),
     ],

@@ -81,6 +81,14 @@ function paragraph(text, tag = 'p') {
   return h(tag, null, text.split('`').map((part, at) => at % 2 ? h('code.flag', null, part) : part));
 }
 
+// Returns the name of a key with its parts in their order. A part in a right-to-left script would otherwise swap places
+// with its neighbours.
+function orderedName(key) {
+  const name = nameOf(key);
+  if (PRINTABLE_ASCII.test(name)) return name;
+  return name.split('/').flatMap((part, at) => [at > 0 && '/', h('bdi', { dir: 'ltr' }, part)]);
+}
+
 function title(text, ...more) {
   return h('div.title', null, h('h2', null, text), ...more);
 }

@@ -67,7 +67,7 @@ const reloadLeases = coalesced(loadLeases);
 /** @param {Lease} lease */
 function leaseRow({ id, left, granted, keys }) {
   const name = keys?.length
-    ? h('a.name', { href: toKey(keys[0]), title: nameOf(keys[0]) }, nameOf(keys[0]))
+    ? h('a.name', { href: toKey(keys[0]), title: nameOf(keys[0]) }, orderedName(keys[0]))
     : h('span.name', { 'data-key': 'name' }, keys ? 'no keys' : 'its keys cannot be listed');
   return h('div.lease', { 'data-key': id },
     h('span.ring', { style: { '--part': `${100 * left / granted}%` } }),
@@ -101,7 +101,7 @@ function showLeases(leases, others, isPartial) {
 function doomedKeys(keys) {
   return [
     h('p', null, keys.length ? `This deletes ${counted(keys.length, 'key')} at once:` : 'The lease has no keys.'),
-    keys.length > 0 && h('pre', { tabindex: 0 }, keys.map(nameOf).join('\n')),
+    keys.length > 0 && h('pre', { tabindex: 0 }, h('span', null, keys.map((key, at) => [at > 0 && '\n', orderedName(key)]))),
   ];
 }
 
