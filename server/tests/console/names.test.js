@@ -53,7 +53,7 @@ testOnEveryRoute('a name that is typed as shown finds its key', async (t, urlOf)
 
 test('a search finds a name of the present list, a directory that is also a key, and a deleted key', async (t) => {
   const node = await startNode(t);
-  for (const key of ['/app/dir/', '/app/dir/中文', '/app/dir/丮', '/app/gone']) await node.put(key, 'v');
+  for (const key of ['/app/dir/', '/app/dir/中文', '/app/dir/丮', '/app/gone', '中文 elsewhere']) await node.put(key, 'v');
   await node.delete('/app/gone');
   const tab = await openTab(t, node.url);
   await tab.search('/app/gone');

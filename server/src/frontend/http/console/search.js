@@ -5,17 +5,21 @@ const searchForm = /** @type {HTMLFormElement} */ (document.getElementById('sear
 erasers.push(() => searchForm.reset());
 
 /**
- * Returns the link to a key or a prefix that exists, or else null. A key that the user may not read does not exist.
+ * Returns the number of keys in a range. It is 0 if the user may not read them all.
+ * @param {string} key
+ * @param {string} end
+ */
+async function countKeys(key, end) {
+  const reply = await call('kv/range', { key: btoa(key), range_end: btoa(end), count_only: true }).catch(() => ({}));
+  return Number(reply.count ?? 0);
+}
+
+/**
+ * Returns the link to a prefix with keys below it, or to a key with a history, or else null.
  * @param {string} key
  */
 async function linkToExisting(key) {
-  const count = async (/** @type {string} */ end) => {
-    const reply = await call('kv/range', { key: btoa(key), range_end: btoa(end), count_only: true }).catch(() => ({}));
-    return Number(reply.count ?? 0);
-  };
-  const exact = await count('');
-  if (exact && !key.endsWith('/')) return toKey(key);
-  if (await count(endOf(key)) > exact) return toPrefix(key);
+  if (await countKeys(`${key}\0`, endOf(key))) return toPrefix(key);
   const { versions } = await call('varve/history', { key: btoa(key), limit: 1 }).catch(() => ({}));
   return versions ? toKey(key) : null;
 }
@@ -26,8 +30,12 @@ async function linkToExisting(key) {
  */
 async function linkTo(name) {
   const key = keyOf(name);
-  const readings = name ? [key, directoryOf(place.shown) + key, unescaped(name)] : [];
-  for (const reading of new Set(readings)) {
+  const readings = new Set(name ? [key, directoryOf(place.shown) + key, unescaped(name)] : []);
+  // A whole name comes before the start of another one.
+  for (const reading of readings) {
+    if (!reading.endsWith('/') && await countKeys(reading, '')) return toKey(reading);
+  }
+  for (const reading of readings) {
     const link = await linkToExisting(reading);
     if (link) return link;
   }
