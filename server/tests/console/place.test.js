@@ -89,3 +89,18 @@ test('errors say what to do', async (t) => {
   await tab.isRefused('This node does not answer. Nothing was changed.');
   await tab.seesOnly('.health', ['This node does not answer.']);
 });
+
+test('a click beside the drawer closes it, but a selection that ends there does not', async (t) => {
+  const node = await startNode(t);
+  await node.put('k', 'some text');
+  const tab = await openTab(t, `${node.url}/#key=k`);
+  const { x, y } = await (await tab.find('#key pre')).boundingBox();
+  const { mouse } = tab.page;
+  await mouse.move(x + 200, y + 20);
+  await mouse.down();
+  await mouse.move(100, y + 20);
+  await mouse.up();
+  assert.deepEqual(await tab.texts('#key h2'), ['k']);
+  await mouse.click(100, y + 200);
+  await tab.seesOnly('#drawer', []);
+});

@@ -175,6 +175,9 @@ drawer.onclose = () => {
   // The event is late if the page itself has closed the drawer.
   if (opened && !drawer.open) location.assign(toPrefix(place.prefix));
 };
-drawer.onclick = (event) => {
-  if (event.target === drawer) drawer.close();
+// Selecting text with the mouse ends in a click on the backdrop too, if the button is released there.
+drawer.onpointerdown = ({ target: pressed }) => {
+  drawer.onclick = ({ target }) => {
+    if (pressed === drawer && target === drawer) drawer.close();
+  };
 };
