@@ -94,3 +94,14 @@ test('every lease can be reached, and a restricted user learns that some are hid
   await tab.logIn('joe');
   await tab.seesOnly('#leases p', ['Leases with keys that you may not read are not listed.']);
 });
+
+test('every key of a lease can be reached in a console that only reads', async (t) => {
+  const node = await startNode(t, ['--console=read-only']);
+  const lease = await node.grant(600);
+  for (const key of ['a', 'b', 'c']) await node.put(key, `in ${key}`, lease);
+  const tab = await openTab(t, node.url);
+  await tab.click('.lease button', '+ 2');
+  await tab.seesOnly('.lease a', ['a', 'b', 'c']);
+  await tab.click('.lease a', 'c');
+  await tab.sees('#key pre', 'in c');
+});

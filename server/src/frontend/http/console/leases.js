@@ -16,9 +16,12 @@ const MAX_SORTED_LEASES = 1000;
  */
 
 let listedLeases = LISTED_LEASES;
+/** The id of the lease whose keys are all listed, or empty. */
+let unfoldedLease = '';
 
 erasers.push(() => {
   listedLeases = LISTED_LEASES;
+  unfoldedLease = '';
   show('leases');
 });
 
@@ -64,17 +67,28 @@ async function loadLeases() {
 
 const reloadLeases = coalesced(loadLeases);
 
+/** @param {string} key */
+function leasedKey(key) {
+  return h('a.name', { href: toKey(key), title: nameOf(key) }, orderedName(key));
+}
+
 /** @param {Lease} lease */
 function leaseRow({ id, left, granted, keys }) {
-  const name = keys?.length
-    ? h('a.name', { href: toKey(keys[0]), title: nameOf(keys[0]) }, orderedName(keys[0]))
-    : h('span.name', { 'data-key': 'name' }, keys ? 'no keys' : 'its keys cannot be listed');
+  const [first, ...others] = keys ?? [];
+  const isUnfolded = id === unfoldedLease;
+  const toggle = () => {
+    unfoldedLease = isUnfolded ? '' : id;
+    reloadLeases();
+  };
   return h('div.lease', { 'data-key': id },
     h('span.ring', { style: { '--part': `${100 * left / granted}%` } }),
-    name,
-    keys && keys.length > 1 && h('span.soft', { 'data-key': 'others' }, ` + ${whole(keys.length - 1)}`),
+    first ? leasedKey(first) : h('span.name', { 'data-key': 'name' }, keys ? 'no keys' : 'its keys cannot be listed'),
+    others.length > 0 && h('button', {
+      type: 'button', 'data-key': 'others', title: 'Its other keys', 'aria-expanded': String(isUnfolded), onclick: toggle,
+    }, `+ ${whole(others.length)}`),
     h('span.soft', { title: `Lease ${idOf(id)}` }, `${span(left)} of ${span(granted)}`),
-    keys && changeButton('Revoke…', () => freshRevocation(id, keys)));
+    keys && changeButton('Revoke…', () => freshRevocation(id, keys)),
+    isUnfolded && others.length > 0 && h('div.others', null, others.map(leasedKey)));
 }
 
 /**
