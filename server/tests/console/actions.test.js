@@ -210,7 +210,12 @@ test('a copied command keeps a no-break space', async (t) => {
   await tab.fill('#question textarea', '1\u00a0kB');
   await tab.sees('#question code', 'kB');
   await tab.click('#question button', 'Copy');
-  await runShown(await tab.page.evaluate(() => getSelection().toString()));
+  await tab.fill('#question textarea', '');
+  await tab.page.keyboard.down('Control');
+  await tab.press('v');
+  await tab.page.keyboard.up('Control');
+  await tab.sees('#question code', 'mod(\\"');
+  await runShown(await tab.page.$eval('#question textarea', ({ value }) => value));
   assert.deepEqual([(await node.get('a\u00a0b')).value, (await node.get('a b')).value], ['1\u00a0kB', 'v']);
 });
 
