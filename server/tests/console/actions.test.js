@@ -202,3 +202,29 @@ testOnEveryRoute('a follower\'s page moves the leader, and so does its command',
   await runShown(`${await tab.sees('#question code')} --insecure-skip-tls-verify`);
   await eventually(async () => assert.ok(await own.isLeader()));
 });
+
+test('a copied command keeps a no-break space', async (t) => {
+  const node = await startNode(t);
+  await node.putAll(['a\u00a0b', 'a b']);
+  const tab = await openEditor(t, node.url, 'a%C2%A0b');
+  await tab.fill('#question textarea', '1\u00a0kB');
+  await tab.sees('#question code', 'kB');
+  await tab.click('#question button', 'Copy');
+  await tab.fill('#question textarea', '');
+  await tab.page.keyboard.down('Control');
+  await tab.press('v');
+  await tab.page.keyboard.up('Control');
+  await tab.sees('#question code', 'mod(\\"');
+  await runShown(await tab.page.$eval('#question textarea', ({ value }) => value));
+  assert.deepEqual([(await node.get('a\u00a0b')).value, (await node.get('a b')).value], ['1\u00a0kB', 'v']);
+});
+
+test('the shown command revokes a lease with a negative id', async (t) => {
+  const node = await startNode(t);
+  await node.call('lease/grant', { ID: -21, TTL: 600 });
+  await node.put('k', 'v', -21);
+  const tab = await openTab(t, node.url);
+  await tab.click('.lease button', 'Revoke…');
+  await runShown(await tab.sees('#question code'));
+  assert.equal(await node.get('k'), null);
+});

@@ -16,6 +16,8 @@ const NAMES = [
   ['/odd/C:d\\bin', '/odd/C:d\\bin'],
   ['/odd/a\u200bb', '/odd/$\'a\\u200bb\''],
   ['/odd/a\\u200bb', '/odd/a\\u200bb'],
+  ['/odd/\u00e9', '/odd/\u00e9'],
+  ['/odd/e\u0301', '/odd/$\'e\\u0301\''],
   ['/odd/a ', '/odd/$\'a \''],
   [Buffer.concat([Buffer.from('/中文/'), Buffer.from([0xff, 0])]), '/中文/$\'\\xff\\x00\''],
 ];
@@ -23,6 +25,17 @@ const NAMES = [
 async function assertOpens(tab, name, value) {
   await tab.seesOnly('#key pre', [`${value}\n`]);
   await tab.seesOnly('#key h2', [name]);
+}
+
+/** Runs in the page. Returns the distance of each slash in an element from the left. */
+function slashPositions(element) {
+  const texts = [element, ...element.querySelectorAll('*')].flatMap((node) => [...node.childNodes]).filter(({ data }) => data);
+  return texts.flatMap((text) => [...text.data.matchAll('/')].map(({ index }) => {
+    const range = document.createRange();
+    range.setStart(text, index);
+    range.setEnd(text, index + 1);
+    return range.getBoundingClientRect().left;
+  }));
 }
 
 testOnEveryRoute('a name that is typed as shown finds its key', async (t, urlOf) => {
@@ -40,7 +53,7 @@ testOnEveryRoute('a name that is typed as shown finds its key', async (t, urlOf)
 
 test('a search finds a name of the present list, a directory that is also a key, and a deleted key', async (t) => {
   const node = await startNode(t);
-  for (const key of ['/app/dir/', '/app/dir/中文', '/app/dir/丮', '/app/gone']) await node.put(key, 'v');
+  for (const key of ['/app/dir/', '/app/dir/中文', '/app/dir/丮', '/app/gone', '中文 elsewhere']) await node.put(key, 'v');
   await node.delete('/app/gone');
   const tab = await openTab(t, node.url);
   await tab.search('/app/gone');
@@ -90,4 +103,33 @@ test('a link may be written by hand', async (t) => {
   }
   await tab.visit('#key=/中文&rev=<b>');
   await tab.sees('#key', 'The history has no such version');
+});
+
+test('the quotes of a prefix do not become part of a new key', async (t) => {
+  const node = await startNode(t);
+  const tab = await openTab(t, `${node.url}/#prefix=/a/my%20`);
+  await tab.click('#entries button', 'New key…');
+  await tab.append('#question input', 'my file');
+  await tab.confirm();
+  assert.notEqual(await node.get('/a/my file'), null);
+});
+
+test('the parts of a name in a right-to-left script stay in their order', async (t) => {
+  const node = await startNode(t);
+  const tab = await openTab(t, node.url);
+  await tab.sees('#changes', 'New changes appear here');
+  await node.put('/שלום/1/2', 'v', await node.grant(600));
+  const assertInOrder = async (selector) => {
+    const slashes = await (await tab.find(selector, 'שלום')).evaluate(slashPositions);
+    assert.deepEqual(slashes, slashes.toSorted((a, b) => a - b), selector);
+  };
+  await assertInOrder('.change .name');
+  await assertInOrder('.lease .name');
+  await tab.click('.lease button', 'Revoke…');
+  await assertInOrder('#question pre');
+  await tab.click('#question button', 'Cancel');
+  await tab.click('.change');
+  await assertInOrder('#key h2');
+  await tab.click('#key button', 'Delete…');
+  await assertInOrder('#question p.mono');
 });

@@ -95,7 +95,7 @@ function showKey() {
   const newest = listed?.versions[0];
   const isAlive = newest && !newest.isDeletion;
   show('key',
-    h('div.title', null, h('h2.mono', null, nameOf(key)),
+    h('div.title', null, h('h2.mono', null, orderedName(key)),
       isAlive && changeButton('Edit…', () => edit(key, newest)),
       isAlive && changeButton('Delete…', () => deletion(key, newest)),
       h('button', { type: 'button', onclick: () => drawer.close() }, 'Close')),
@@ -175,6 +175,9 @@ drawer.onclose = () => {
   // The event is late if the page itself has closed the drawer.
   if (opened && !drawer.open) location.assign(toPrefix(place.prefix));
 };
-drawer.onclick = (event) => {
-  if (event.target === drawer) drawer.close();
+// Selecting text with the mouse ends in a click on the backdrop too, if the button is released there.
+drawer.onpointerdown = ({ target: pressed }) => {
+  drawer.onclick = ({ target }) => {
+    if (pressed === drawer && target === drawer) drawer.close();
+  };
 };
