@@ -1,5 +1,6 @@
 //! Parses and prints values as Go does, for compatibility with etcdctl.
 
+use std::fmt;
 use std::time::Duration;
 
 use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
@@ -60,6 +61,19 @@ pub(crate) fn parse_hex_id(text: &str) -> Result<u64, StrconvError> {
         return Err(StrconvError::Syntax("Uint", text.to_owned()));
     }
     u64::from_str_radix(text, 16).map_err(|_| StrconvError::Range("Uint", text.to_owned()))
+}
+
+/// A lease id, which is printed like Go's `%016x`. Rust would print a negative one as its two's
+/// complement, which no command accepts.
+pub(crate) struct HexLease(pub(crate) i64);
+
+impl fmt::Display for HexLease {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            ..0 => write!(out, "-{:015x}", self.0.unsigned_abs()),
+            id => write!(out, "{id:016x}"),
+        }
+    }
 }
 
 /// Formats bytes like Go's `%x`.
@@ -177,6 +191,18 @@ pub(crate) fn size(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_printed_lease_id_is_parsed_as_the_same_id() {
+        for (id, text) in [
+            (5, "0000000000000005"),
+            (-5, "-000000000000005"),
+            (i64::MIN, "-8000000000000000"),
+        ] {
+            assert_eq!(HexLease(id).to_string(), text);
+            assert_eq!(parse_int_radix(text, 16), Ok(id));
+        }
+    }
 
     #[test]
     fn durations_are_formatted_as_in_go() {

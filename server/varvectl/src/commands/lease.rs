@@ -7,7 +7,7 @@ use varve_types::ApiError;
 
 use crate::arguments::LeaseCommand;
 use crate::failure::{CtlError, CtlResult, EXIT_BAD_CONNECTION, bail_args};
-use crate::go_format::{parse_int, parse_int_radix};
+use crate::go_format::{HexLease, parse_int, parse_int_radix};
 use crate::output::{say, to_stdout};
 use crate::printer::Printer;
 use crate::settings::Settings;
@@ -30,7 +30,8 @@ pub(super) async fn run(command: &LeaseCommand, settings: &Settings) -> CtlResul
             let id = one_id(args, "revoke", "1 argument")?;
             let revoked = client.lease_revoke(id).await;
             let revoked = revoked.map_err(|error| failed("revoke", error))?;
-            to_stdout(&printer.done(&revoked.header, format!("lease {id:016x} revoked\n"))?)
+            let text = format!("lease {} revoked\n", HexLease(id));
+            to_stdout(&printer.done(&revoked.header, text)?)
         }
         LeaseCommand::Timetolive(args) => {
             let id = one_id(&args.args, "timetolive", "lease ID as argument")?;
@@ -85,7 +86,7 @@ async fn keep_alive(client: &Client, printer: Printer, id: i64, once: bool) -> C
             return Err(not_known(ApiError::LeaseNotFound.into()));
         }
         if ttl == 0 {
-            return say!("lease {id:016x} expired or revoked.");
+            return say!("lease {} expired or revoked.", HexLease(id));
         }
         to_stdout(&printer.lease_renewed(&renewed)?)?;
         if once {

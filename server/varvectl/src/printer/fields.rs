@@ -13,7 +13,7 @@ use varve_types::{
 };
 
 use super::{At, Health, SnapshotStatus, Span, WatchNews, ended};
-use crate::go_format::quote;
+use crate::go_format::{HexLease, quote};
 
 /// The variations of the `fields` format that etcdctl 3.6 introduced.
 #[derive(Clone, Copy)]
@@ -79,7 +79,7 @@ impl FieldLines {
 
     fn lease_id(&mut self, name: &str, id: i64) {
         if self.style.hex_ids {
-            self.field(name, format_args!("{id:016x}"));
+            self.field(name, HexLease(id));
         } else {
             self.field(name, id);
         }

@@ -24,6 +24,7 @@ use self::fields::{FieldLines, FieldStyle};
 pub(crate) use self::simple::range_text;
 use self::table::TextTable;
 use crate::failure::{CtlError, CtlResult};
+use crate::go_format::HexLease;
 
 /// An output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -384,7 +385,9 @@ impl Printer {
     pub(crate) fn lease_granted(&self, answer: &Answer<LeaseGrantResponse>) -> Printed {
         let LeaseGrantResponse { id, ttl } = answer.body;
         Ok(match self.format {
-            Format::Simple { .. } => ended(format!("lease {id:016x} granted with TTL({ttl}s)")),
+            Format::Simple { .. } => {
+                ended(format!("lease {} granted with TTL({ttl}s)", HexLease(id)))
+            }
             Format::Json => self.of_lease(&answer.header, json::lease_granted(answer)),
             Format::Fields => self.fields().reply(answer, |lines, _| lines.lease(id, ttl)),
             Format::Table => return Err(self.unsupported()),
@@ -404,7 +407,9 @@ impl Printer {
     pub(crate) fn lease_renewed(&self, answer: &Answer<LeaseKeepAliveResponse>) -> Printed {
         let LeaseKeepAliveResponse { id, ttl } = answer.body;
         Ok(match self.format {
-            Format::Simple { .. } => ended(format!("lease {id:016x} keepalived with TTL({ttl})")),
+            Format::Simple { .. } => {
+                ended(format!("lease {} keepalived with TTL({ttl})", HexLease(id)))
+            }
             Format::Json => self.of_lease(&answer.header, json::lease_renewed(answer)),
             Format::Fields => self.fields().reply(answer, |lines, _| lines.lease(id, ttl)),
             Format::Table => return Err(self.unsupported()),

@@ -14,7 +14,7 @@ use varve_types::{
 use super::table::text;
 use super::{Health, WatchNews, ended, kind_of};
 use crate::called::Called;
-use crate::go_format::{hex_escaped, quote};
+use crate::go_format::{HexLease, hex_escaped, quote};
 use crate::time::format_time;
 
 /// Formats alarms. Like etcdctl, prints a space at the end of each.
@@ -30,13 +30,13 @@ pub(super) fn alarm(reply: &AlarmResponse) -> Vec<u8> {
 }
 
 pub(super) fn lease_time_to_live(lease: &LeaseTimeToLiveResponse, keys: bool) -> Vec<u8> {
-    let id = lease.id;
+    let id = HexLease(lease.id);
     let ttl = lease.ttl;
     let granted_ttl = lease.granted_ttl;
     if ttl == -1 {
-        return format!("lease {id:016x} already expired\n").into_bytes();
+        return format!("lease {id} already expired\n").into_bytes();
     }
-    let text = format!("lease {id:016x} granted with TTL({granted_ttl}s), remaining({ttl}s)");
+    let text = format!("lease {id} granted with TTL({granted_ttl}s), remaining({ttl}s)");
     let mut out = text.into_bytes();
     if keys {
         out.extend_from_slice(b", attached keys([");
@@ -47,7 +47,7 @@ pub(super) fn lease_time_to_live(lease: &LeaseTimeToLiveResponse, keys: bool) ->
 }
 
 pub(super) fn leases(list: &LeaseListResponse) -> Vec<u8> {
-    let lines = list.ids.iter().map(|id| format!("{id:016x}\n"));
+    let lines = list.ids.iter().map(|id| format!("{}\n", HexLease(*id)));
     let lines: String = lines.collect();
     format!("found {} leases\n{lines}", list.ids.len()).into_bytes()
 }
