@@ -38,6 +38,7 @@ use crate::backend::{self, BackendError, Bounds, Direction, Read, Sums, TreeId, 
 use crate::layered::{LayeredBatch, LayeredStore};
 use crate::mutations::{Mutation, is_on};
 use crate::threads;
+use crate::tuning::LOG_TIGHT_DISK_BYTES;
 
 /// The one write transaction of a [`Kv`]: see [`Kv::begin_write`]. Dropping it undoes its changes.
 #[must_use = "the changes are lost without `commit`"]
@@ -219,7 +220,13 @@ fn commit_by_checkpoint(kv: &Kv, batch: LayeredBatch<'_>) -> Result<()> {
 
 /// Runs `checkpoint`, which mostly waits for the disk. Meanwhile another thread does the garbage collection
 /// that a large transaction has made due, and for which the next write would otherwise wait.
+///
+/// A tight disk gets no such thread, because the collection could take the room that the checkpoint needs.
 fn beside_garbage_collection<T>(backend: &LayeredStore, checkpoint: impl FnOnce() -> T) -> T {
+    // Each of the two may write the whole store.
+    if backend.free_bytes() < LOG_TIGHT_DISK_BYTES + 2 * backend.stats().file_bytes {
+        return checkpoint();
+    }
     let backend = backend.clone();
     // The engine collects at the start of a batch, in proportion to the bytes of the batches before it.
     let collect = move || {

@@ -381,9 +381,9 @@ fn a_run_of_pops_sees_the_changes_through_each_handle() {
     }
 }
 
-#[test]
-fn a_large_transaction_leaves_none_of_its_garbage_collection_to_the_next_write() {
-    let kv = kv_on(&SimDisk::new()).unwrap();
+/// Commits a large transaction to a store with much garbage. Returns the bytes that were moved until then.
+fn collected_by_a_large_commit(disk: &SimDisk) -> u64 {
+    let kv = kv_on(disk).unwrap();
     let random = &mut Random::new(1);
     let value = Vec::from_iter((0..1000).map(|_| random.below(256) as u8));
     let put = |numbers: std::ops::Range<u32>| {
@@ -398,8 +398,17 @@ fn a_large_transaction_leaves_none_of_its_garbage_collection_to_the_next_write()
     table.retain(|key, _| key[3] % 2 == 0).unwrap();
     transaction.commit().unwrap();
     put(20_000..26_000);
-    assert!(kv.value_stats().moved_bytes > 1 << 20);
+    let moved_bytes = kv.value_stats().moved_bytes;
     kv.check().unwrap();
+    moved_bytes
+}
+
+#[test]
+fn a_large_commit_collects_its_garbage_unless_the_disk_is_tight() {
+    assert!(collected_by_a_large_commit(&SimDisk::new()) > 1 << 20);
+    let tight = SimDisk::new();
+    tight.set_capacity(Some(200 << 20));
+    assert_eq!(collected_by_a_large_commit(&tight), 0);
 }
 
 #[test]
