@@ -28,6 +28,12 @@ pub trait Space {
         None
     }
 
+    /// Whether the next [`Backend::begin`] would first collect garbage, which earlier batches have made
+    /// due. Without further writes, this must become false after some calls of it.
+    fn is_collection_due(&self) -> bool {
+        false
+    }
+
     /// Whether a vacuum would free much disk space. `idle` says that nothing was written for a
     /// while.
     fn wants_vacuum(&self, _idle: bool) -> bool {

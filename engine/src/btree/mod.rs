@@ -247,6 +247,10 @@ impl Space for Btree {
         self.store.space().request_vacuum(extent);
     }
 
+    fn is_collection_due(&self) -> bool {
+        self.store.space().has_gc_debt()
+    }
+
     fn vacuums(&self) -> bool {
         self.store.space().vacuums()
     }

@@ -224,18 +224,13 @@ fn commit_by_checkpoint(kv: &Kv, batch: LayeredBatch<'_>) -> Result<()> {
 /// A tight disk gets no such thread, because the collection could take the room that the checkpoint needs.
 fn beside_garbage_collection<T>(backend: &LayeredStore, checkpoint: impl FnOnce() -> T) -> T {
     // Each of the two may write the whole store.
-    if backend.free_bytes() < LOG_TIGHT_DISK_BYTES + 2 * backend.stats().file_bytes {
+    let is_tight = || backend.free_bytes() < LOG_TIGHT_DISK_BYTES + 2 * backend.stats().file_bytes;
+    if !backend.is_collection_due() || is_tight() {
         return checkpoint();
     }
     let backend = backend.clone();
-    // The engine collects at the start of a batch, in proportion to the bytes of the batches before it.
-    let collect = move || {
-        let moved = || backend.value_stats().moved_bytes;
-        let mut before = moved();
-        while backend.begin().is_ok() && moved() > before {
-            before = moved();
-        }
-    };
+    // The engine collects at the start of a batch. No other write adds to that work meanwhile.
+    let collect = move || while backend.is_collection_due() && backend.begin().is_ok() {};
     let collector = threads::Builder::new()
         .name("collect".to_owned())
         .spawn(collect);

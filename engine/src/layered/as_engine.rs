@@ -43,6 +43,7 @@ impl Space for AsEngine<LayeredStore> {
     forward! { 0:
         fn lacks_room(&self) -> bool;
         fn free_bytes(&self) -> u64;
+        fn is_collection_due(&self) -> bool;
         fn checkpoint_reason(&self, has_time: bool) -> Option<CheckpointReason>;
         fn wants_vacuum(&self, idle: bool) -> bool;
         fn start_vacuum(&self, extent: VacuumExtent);

@@ -161,6 +161,11 @@ impl LayeredStore {
         self.0.engine.space().lacks_room()
     }
 
+    /// Whether the next batch would first collect garbage.
+    pub(crate) fn is_collection_due(&self) -> bool {
+        self.0.engine.space().is_collection_due()
+    }
+
     /// Returns the free bytes of the store's disk, or `u64::MAX` if they are unknown.
     pub fn free_bytes(&self) -> u64 {
         self.0.engine.space().free_bytes()

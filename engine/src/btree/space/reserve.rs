@@ -233,6 +233,11 @@ impl Space {
         Some((gc.pass.clone(), bytes))
     }
 
+    /// Returns whether writes have made a step of the running value-log GC due.
+    pub(crate) fn has_gc_debt(&self) -> bool {
+        self.gc.as_ref().is_some_and(GarbageCollection::has_debt)
+    }
+
     /// Records that a step has advanced the value-log GC to `pass`. The GC finishes unless the step
     /// merely ran out of budget.
     pub(crate) fn end_gc_step(&mut self, pass: VacuumPass, end: StepEnd) {

@@ -97,6 +97,11 @@ impl GarbageCollection {
         self.debt += bytes;
     }
 
+    /// Returns whether the debt is enough for a step.
+    pub(crate) fn has_debt(&self) -> bool {
+        self.debt >= GC_MIN_STEP_BYTES
+    }
+
     /// Returns the byte budget of the next step, if a step is due or `is_urgent`.
     pub(crate) fn take_debt(&mut self, step_bytes: u64, is_urgent: bool) -> Option<u64> {
         // The leaves that a step replaces stay allocated until the next checkpoint, so steps must
@@ -107,7 +112,7 @@ impl GarbageCollection {
             step_bytes
         };
         let bytes = self.debt.clamp(GC_MIN_STEP_BYTES, most);
-        (is_urgent || self.debt >= bytes).then(|| {
+        (is_urgent || self.has_debt()).then(|| {
             self.debt = self.debt.saturating_sub(bytes);
             bytes
         })
