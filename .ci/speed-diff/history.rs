@@ -4,9 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use varve_client::{Client, ClientConfig};
-use varve_harness::member::{Member, wait_healthy};
-use varve_harness::node::NodeProcess;
-use varve_harness::process::{NodeFlags, free_ports, url};
+use varve_harness::cluster::LocalCluster;
 use varve_protocol::WatchRequest;
 use varve_types::{KeyRange, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
@@ -23,8 +21,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// Runs both loads on the node in the folder `build`.
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn measure(build: &Path) -> Result<Vec<Figure>> {
-    let folder = tempfile::tempdir()?;
-    let (_node, client) = start(&build.join("varve"), folder.path()).await?;
+    let (_node, client) = start(&build.join("varve")).await?;
     let keys = Vec::from_iter((0..KEYS).map(|number| format!("key/{number:06}")));
     let old = put_all(&client, &keys).await?;
     put_all(&client, &keys).await?;
@@ -34,30 +31,18 @@ pub(crate) async fn measure(build: &Path) -> Result<Vec<Figure>> {
     ])
 }
 
-async fn start(program: &Path, folder: &Path) -> Result<(Member, Client)> {
-    let ports = free_ports(2)?;
-    let [address, peer] = [ports[0], ports[1]].map(|port| format!("127.0.0.1:{port}"));
-    let mut node = Member::new(0, folder);
-    let flags = NodeFlags {
-        name: &node.name,
-        data_dir: &folder.join("data"),
-        client: &address,
-        peer: &peer,
-        advertised_peer: &peer,
-        initial_cluster: &format!("{}={}", node.name, url(&peer)),
-        initial_cluster_state: "new",
-    };
-    let process = flags.start(NodeProcess::command(program), &[], &node.log)?;
-    node.adopt(process);
-    let client = Client::new(&[address], ClientConfig::default())?;
-    let answers = async |_| {
+async fn start(program: &Path) -> Result<(LocalCluster, Client)> {
+    let mut node = LocalCluster::of_one(program, &[])?;
+    let endpoint = node.members[0].addresses.endpoint();
+    let client = Client::new(&[endpoint], ClientConfig::default())?;
+    let answers = async |_: &_| {
         client
             .get(b"none")
             .await
             .map(drop)
             .map_err(|it| it.to_string())
     };
-    wait_healthy(&mut [&mut node], START_TIMEOUT, answers).await?;
+    node.wait_healthy(START_TIMEOUT, answers).await?;
     Ok((node, client))
 }
 

@@ -22,9 +22,6 @@ const _: () = assert!(PEER_GREETING_TIMEOUT.as_nanos() < HEALTH_TIMEOUT.as_nanos
 /// How long a node may take to shut down before it is killed.
 pub(crate) const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a node that stops is polled for its exit.
-pub(crate) const NODE_STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
-
 /// How long a benchmark process that `report` started may take to stop its nodes after an interrupt.
 pub(crate) const STEP_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 

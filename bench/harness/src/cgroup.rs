@@ -6,7 +6,6 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::fs::{major, minor};
@@ -221,9 +220,9 @@ pub fn limit_reads(
     }
 }
 
-/// Returns a command that joins all `cgroups` before it executes `program`, so that the program
-/// sees its limits at startup.
-pub fn command(cgroups: &[Cgroup], program: &Path) -> Command {
+/// Returns the words of a command that joins all `cgroups` before it executes `program`, so that
+/// the program sees its limits at startup.
+pub fn command_line<'a>(cgroups: &'a [Cgroup], program: &'a Path) -> Vec<&'a Path> {
     let join = ["sh", "-c", r#"echo $$ > "$0/cgroup.procs" && exec "$@""#];
     let mut words = Vec::new();
     for cgroup in cgroups {
@@ -231,9 +230,7 @@ pub fn command(cgroups: &[Cgroup], program: &Path) -> Command {
         words.push(&cgroup.path);
     }
     words.push(program);
-    let mut command = Command::new(words[0]);
-    command.args(&words[1..]);
-    command
+    words
 }
 
 impl Cgroup {

@@ -1,13 +1,14 @@
 //! The code that `varve-bench` and `varve-torture` share.
 //!
-//! - [`process`] starts nodes (Varve and etcd take the same flags) and finds free ports.
-//! - [`node`] owns a node's process. A [`member`] of a cluster stops that process, and waits until
-//!   it is healthy.
+//! - [`cluster`] starts the members of a cluster (Varve and etcd take the same flags), waits until
+//!   they are healthy, and injects faults. A [`member`] signals and stops its process, which
+//!   [`node`] owns.
+//! - [`process`] starts a program with a log, and finds free ports.
 //! - [`cgroup`] limits the memory, the reads or the writes of a process.
 //! - [`http`] reads a node's `/health` and `/metrics`.
 //! - [`profile`] has the flags for a slower network and slower disks. [`proxy`] and [`slow_disk`]
 //!   simulate them, and [`conditions`] describes them in results.
-//! - [`small_disk`] gives a node a disk that can run full, with the commands that [`shell`] runs.
+//! - [`small_disk`] gives a node a disk that can run full.
 //! - [`machine`] describes the hardware and the commit behind a result.
 //! - [`files`] makes temporary folders and writes results as JSON.
 //! - [`warnings`] keeps the warnings that the results must repeat.
@@ -17,6 +18,7 @@
 //! This crate serves only Varve's own programs, so its items may change in any release.
 
 pub mod cgroup;
+pub mod cluster;
 pub mod conditions;
 pub mod duration;
 pub mod error;
@@ -29,7 +31,7 @@ pub mod node;
 pub mod process;
 pub mod profile;
 pub mod proxy;
-pub mod shell;
+mod shell;
 pub mod slow_disk;
 pub mod small_disk;
 mod tuning;

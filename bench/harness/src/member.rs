@@ -1,46 +1,124 @@
-//! A member of a cluster that a benchmark or a torture test has started: its name, its log and its
-//! process.
+//! A member of a local cluster: its name, its addresses, its files and its process.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitStatus};
+use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
+use crate::cgroup::Cgroup;
 use crate::error::{Error, Result};
 use crate::node::NodeProcess;
-use crate::process::{Signal, check_alive, node_failed, send_signal};
-use crate::tuning::{EXIT_POLL_INTERVAL, HEALTH_POLL_INTERVAL};
+use crate::process::{Signal, check_alive, send_signal, start_logged};
+use crate::slow_disk::{DiskControl, DiskModel};
+use crate::tuning::EXIT_POLL_INTERVAL;
 
 /// Returns the name that a member has in its flags and its log.
 pub fn node_name(index: usize) -> String {
     format!("n{}", index + 1)
 }
 
-/// A member. Dropping it kills its process.
+/// The addresses of one member.
+#[derive(Debug, Clone, Copy)]
+pub struct Addresses {
+    /// The address at which the member listens for clients.
+    pub client: SocketAddr,
+    /// The address at which the member listens for other members.
+    pub peer: SocketAddr,
+    /// The address at which other members reach this member: that of its proxy if it has one.
+    pub advertised_peer: SocketAddr,
+    /// A free address for a program that needs a third port.
+    pub spare: SocketAddr,
+    pub(crate) has_tls: bool,
+}
+
+impl Addresses {
+    /// Returns the endpoint for clients: `host:port`, or a URL with TLS.
+    pub fn endpoint(&self) -> String {
+        if self.has_tls {
+            return self.url(self.client);
+        }
+        self.client.to_string()
+    }
+
+    /// Returns the URL at which other members reach this member.
+    pub fn peer_url(&self) -> String {
+        self.url(self.advertised_peer)
+    }
+
+    pub(crate) fn url(&self, address: SocketAddr) -> String {
+        let scheme = if self.has_tls { "https" } else { "http" };
+        format!("{scheme}://{address}")
+    }
+}
+
+/// A member. Dropping it kills its process, and then removes its cgroups.
 #[derive(Debug)]
 pub struct Member {
     /// The member's [`node_name`].
     pub name: String,
+    /// The addresses, which stay the same across restarts.
+    pub addresses: Addresses,
+    /// The directory in which the member stores its data.
+    pub data_dir: PathBuf,
     /// The file to which all the member's processes append their output.
     pub log: PathBuf,
     /// The member's process. `None` before the first start, and after an exit that the caller has
     /// waited for.
     process: Option<NodeProcess>,
+    /// The command and the simulated disk of each process. `None` before the first start.
+    command: Option<(Command, DiskModel)>,
+    starts: usize,
+    /// The cgroups that limit the member's memory and reads.
+    pub cgroups: Vec<Cgroup>,
+    /// The handle that changes the sync time of the simulated disk. If it is set before the first
+    /// start, the disk is simulated even if it adds no delay.
+    pub disk_control: Option<DiskControl>,
 }
 
 impl Member {
-    /// Returns a member without a process, whose log lies in `folder`.
-    pub fn new(index: usize, folder: &Path) -> Self {
+    /// Returns a member without a process, whose data and log lie in `folder`.
+    pub(crate) fn new(index: usize, folder: &Path, addresses: Addresses) -> Self {
         let name = node_name(index);
         Self {
+            data_dir: folder.join(&name),
             log: folder.join(format!("{name}.log")),
             name,
+            addresses,
             process: None,
+            command: None,
+            starts: 0,
+            cgroups: Vec::new(),
+            disk_control: None,
         }
     }
 
-    /// Takes ownership of a process that was started for this member.
-    pub fn adopt(&mut self, child: Child) {
+    pub(crate) fn set_command(&mut self, command: Command, disk: DiskModel) {
+        self.command = Some((command, disk));
+    }
+
+    /// Starts a new process, after killing the former one.
+    pub(crate) fn start(&mut self) -> Result<()> {
+        self.kill();
+        let Some((command, disk)) = &mut self.command else {
+            return Err(self.failed("has no command"));
+        };
+        let start = || start_logged(command, &self.log);
+        let child = match &self.disk_control {
+            Some(control) => disk.start_controlled(control.clone(), start)?,
+            None => disk.start(start)?,
+        };
         self.process = Some(NodeProcess(child));
+        self.starts += 1;
+        Ok(())
+    }
+
+    /// Returns how many processes the member has had.
+    pub fn starts(&self) -> usize {
+        self.starts
+    }
+
+    pub(crate) fn failed(&self, what: impl std::fmt::Display) -> Error {
+        Error::failed(format!("node {}", self.name), what)
     }
 
     /// Returns the id of the member's process, if it has one.
@@ -72,8 +150,7 @@ impl Member {
         let started = Instant::now();
         while self.is_running() {
             if started.elapsed() >= limit {
-                let what = format!("has not exited after {limit:?}");
-                return Err(Error::failed(format!("node {}", self.name), what));
+                return Err(self.failed(format!("has not exited after {limit:?}")));
             }
             tokio::time::sleep(EXIT_POLL_INTERVAL).await;
         }
@@ -90,31 +167,10 @@ impl Member {
     }
 
     /// Fails with the tail of the member's log if its process has exited unexpectedly.
-    pub fn check_alive(&mut self) -> Result<()> {
+    pub(crate) fn check_alive(&mut self) -> Result<()> {
         match &mut self.process {
             Some(NodeProcess(child)) => check_alive(child, &self.name, &self.log),
             None => Ok(()),
         }
     }
-}
-
-/// Waits until `probe` succeeds for the index of each member. Fails after `limit`, or if a member exits.
-pub async fn wait_healthy(
-    members: &mut [&mut Member],
-    limit: Duration,
-    probe: impl AsyncFn(usize) -> std::result::Result<(), String>,
-) -> Result<()> {
-    let started = Instant::now();
-    for index in 0..members.len() {
-        while let Err(last) = probe(index).await {
-            members.iter_mut().try_for_each(|it| it.check_alive())?;
-            if started.elapsed() >= limit {
-                let Member { name, log, .. } = &members[index];
-                let what = format!("is not healthy after {} s ({last})", limit.as_secs());
-                return Err(node_failed(name, &what, log));
-            }
-            tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
-        }
-    }
-    members.iter_mut().try_for_each(|it| it.check_alive())
 }

@@ -1,4 +1,4 @@
-//! Node processes: their flags, their binary, free ports, and the tail of a log.
+//! Node processes: their start, their binary, free ports, and the tail of a log.
 
 use std::fs::File;
 use std::io;
@@ -23,57 +23,8 @@ const LOG_TAIL_LINES: usize = 15;
 const FIRST_PORT: u16 = 26_790;
 const LAST_PORT: u16 = 32_000;
 
-/// The flags that etcd and Varve have in common. Addresses are `host:port`, or URLs.
-#[derive(Debug, Clone, Copy)]
-pub struct NodeFlags<'a> {
-    /// The member's name in the cluster (`--name`).
-    pub name: &'a str,
-    /// The directory in which the node stores its data (`--data-dir`).
-    pub data_dir: &'a Path,
-    /// The address at which the node listens for clients.
-    pub client: &'a str,
-    /// The address at which the node listens for other members.
-    pub peer: &'a str,
-    /// The address at which other members reach the node: that of its proxy if it has one, else its own.
-    pub advertised_peer: &'a str,
-    /// The cluster's initial members, as `name=url` pairs separated by commas (`--initial-cluster`).
-    pub initial_cluster: &'a str,
-    /// Whether the node bootstraps a `new` cluster or joins an `existing` one (`--initial-cluster-state`).
-    pub initial_cluster_state: &'a str,
-}
-
-impl NodeFlags<'_> {
-    /// Starts `command` with these flags and then `extra`. Its output is appended to `log`.
-    pub fn start(&self, mut command: Command, extra: &[String], log: &Path) -> Result<Child> {
-        for (flag, value) in [
-            ("name", self.name),
-            ("data-dir", &self.data_dir.to_string_lossy()),
-            ("listen-client-urls", &url(self.client)),
-            ("advertise-client-urls", &url(self.client)),
-            ("listen-peer-urls", &url(self.peer)),
-            ("initial-advertise-peer-urls", &url(self.advertised_peer)),
-            ("initial-cluster", self.initial_cluster),
-            ("initial-cluster-state", self.initial_cluster_state),
-            ("initial-cluster-token", "varve-bench"),
-            ("quota-backend-bytes", "-1"),
-        ] {
-            command.arg(format!("--{flag}={value}"));
-        }
-        command.args(extra);
-        start_logged(command, log)
-    }
-}
-
-/// Returns the URL of an address. Without a scheme, it is `http`.
-pub fn url(address: &str) -> String {
-    if address.contains("://") {
-        return address.to_owned();
-    }
-    format!("http://{address}")
-}
-
 /// Starts a command. Its output is appended to `log`.
-pub fn start_logged(mut command: Command, log: &Path) -> Result<Child> {
+pub fn start_logged(command: &mut Command, log: &Path) -> Result<Child> {
     let open = || {
         let output = File::options().create(true).append(true).open(log)?;
         Ok::<_, io::Error>((output.try_clone()?, output))
@@ -104,7 +55,7 @@ pub async fn ended(child: &mut Child, limit: Duration) -> Option<ExitStatus> {
 }
 
 /// Fails with the tail of the node's log if its process has exited.
-pub fn check_alive(child: &mut Child, name: &str, log: &Path) -> Result<()> {
+pub(crate) fn check_alive(child: &mut Child, name: &str, log: &Path) -> Result<()> {
     match child.try_wait() {
         Ok(Some(status)) => Err(node_failed(name, &format!("exited with {status}"), log)),
         _ => Ok(()),

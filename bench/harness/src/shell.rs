@@ -13,7 +13,7 @@ fn command(line: &str, paths: &[&Path]) -> Command {
 }
 
 /// Runs a command line that ends with `paths`. Fails with the command's own error output.
-pub async fn run(line: &str, paths: &[&Path]) -> Result<(), String> {
+pub(crate) async fn run(line: &str, paths: &[&Path]) -> Result<(), String> {
     let output = tokio::process::Command::from(command(line, paths))
         .output()
         .await
@@ -29,7 +29,7 @@ pub async fn run(line: &str, paths: &[&Path]) -> Result<(), String> {
 }
 
 /// Runs a command line from a destructor: blocks, prints nothing, and returns whether it succeeded.
-pub fn run_blocking(line: &str, paths: &[&Path]) -> bool {
+pub(crate) fn run_blocking(line: &str, paths: &[&Path]) -> bool {
     let output = command(line, paths).output();
     output.is_ok_and(|output| output.status.success())
 }

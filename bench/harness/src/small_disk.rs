@@ -28,7 +28,7 @@ pub struct SmallDisk {
 
 impl SmallDisk {
     /// Makes a file system in `folder` and mounts it.
-    pub async fn new(folder: &Path, name: &str) -> Result<Self, String> {
+    pub(crate) async fn new(folder: &Path, name: &str) -> Result<Self, String> {
         let disk = Self {
             mount_point: folder.join(format!("{name}.disk")),
             image: folder.join(format!("{name}.image")),
@@ -56,7 +56,7 @@ impl SmallDisk {
     }
 
     /// Fills all space except 64 KiB.
-    pub fn fill(&self) -> Result<(), String> {
+    pub(crate) fn fill(&self) -> Result<(), String> {
         let failed = |error: &dyn std::fmt::Display| format!("cannot fill a disk: {error}");
         let ballast = self.mount_point.join(BALLAST);
         let file = File::create(&ballast).map_err(|error| failed(&error))?;
@@ -81,19 +81,19 @@ impl SmallDisk {
     }
 
     /// Frees the space that was filled. Fails if the disk is not filled.
-    pub fn empty(&self) -> Result<(), String> {
+    pub(crate) fn empty(&self) -> Result<(), String> {
         std::fs::remove_file(self.mount_point.join(BALLAST))
             .map_err(|error| format!("cannot empty a disk: {error}"))
     }
 
     /// Makes all writes hang until [`Self::thaw`].
-    pub async fn freeze(&mut self) -> Result<(), String> {
+    pub(crate) async fn freeze(&mut self) -> Result<(), String> {
         self.is_frozen = true;
         shell::run("fsfreeze -f", &[&self.mount_point]).await
     }
 
     /// Lets writes resume.
-    pub async fn thaw(&mut self) -> Result<(), String> {
+    pub(crate) async fn thaw(&mut self) -> Result<(), String> {
         shell::run("fsfreeze -u", &[&self.mount_point]).await?;
         self.is_frozen = false;
         Ok(())
@@ -101,7 +101,7 @@ impl SmallDisk {
 
     /// Thaws the disk if it is frozen, because a process that is blocked on a frozen disk cannot be
     /// killed.
-    pub fn thaw_blocking(&mut self) {
+    pub(crate) fn thaw_blocking(&mut self) {
         if std::mem::take(&mut self.is_frozen) {
             shell::run_blocking("fsfreeze -u", &[&self.mount_point]);
         }

@@ -8,6 +8,9 @@ pub(crate) const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a process is polled for its exit. This bounds the error of a measured shutdown.
 pub(crate) const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
+/// How long a process may take to exit after SIGKILL. It cannot exit during a sync.
+pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// How often a starting node is polled for its health.
 pub(crate) const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 

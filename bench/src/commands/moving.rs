@@ -163,7 +163,7 @@ impl Site {
         if name != "switch" {
             command.arg("--data-dir").arg(folder);
         }
-        let child = self.disk.start(|| start_logged(command, &log))?;
+        let child = self.disk.start(|| start_logged(&mut command, &log))?;
         Ok(Step { host, child, log })
     }
 }

@@ -113,7 +113,10 @@ pub(crate) async fn run_part<T: serde::de::DeserializeOwned>(
 ) -> Result<T> {
     let conditions = args.disk().conditions();
     let reads = cgroup::limit_reads(conditions, store.parent().unwrap_or(store), cgroup)?;
-    let mut command = cgroup::command(reads.as_slice(), this_program()?.get_program().as_ref());
+    let program = this_program()?;
+    let words = cgroup::command_line(reads.as_slice(), program.get_program().as_ref());
+    let mut command = Command::new(words[0]);
+    command.args(&words[1..]);
     command.envs(copies_of_pipes());
     command.args(std::env::args_os().skip(1));
     command.args(["--part", part]).arg("--store").arg(store);

@@ -1,37 +1,31 @@
 //! A cluster of node processes in a temporary folder, for the time of a measurement.
 
 use std::path::{Path, PathBuf};
-use std::process::Child;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::FutureExt;
 use itertools::Itertools;
-use tempfile::TempDir;
 use varve_harness::cgroup::{self, Cgroup};
+use varve_harness::cluster::{LocalCluster, Network};
 use varve_harness::files::temporary_folder;
 use varve_harness::http::Metrics;
 use varve_harness::machine::proc_bytes;
-use varve_harness::member::{self, Member, node_name};
+use varve_harness::member::{Addresses, Member};
 use varve_harness::node::NodeProcess;
-use varve_harness::process::{NodeFlags, Signal, free_ports, start_logged, url};
 use varve_harness::profile::ProfileArgs;
-use varve_harness::proxy::Proxies;
 use varve_harness::slow_disk::{DiskControl, DiskModel, Writes};
-use varve_harness::small_disk::SmallDisk;
 use varve_harness::warnings::warn;
 use varve_harness::{Error, Result, http};
 
-use crate::drivers::peer::PeerSite;
+use crate::drivers::peer::{PeerSite, PeerSystem};
 use crate::drivers::stream::Certificates;
 use crate::drivers::system::{Program, System, TargetKind};
 use crate::drivers::{Admin, Chore, prepare};
 use crate::host::noise;
 use crate::runs::node_settings;
-use crate::tuning::{
-    HEALTH_TIMEOUT, NODE_STOP_POLL_INTERVAL, NODE_STOP_TIMEOUT, PEER_GREETING_TIMEOUT,
-    RECOVERY_TIMEOUT,
-};
+use crate::tuning::{HEALTH_TIMEOUT, NODE_STOP_TIMEOUT, PEER_GREETING_TIMEOUT, RECOVERY_TIMEOUT};
 use crate::usage::{last_value, require};
 
 const ENGINE_VARIABLE: &str = "VARVE_ENGINE";
@@ -63,13 +57,13 @@ pub(crate) struct SpawnArgs {
     /// Whether client and peer connections use TLS, with certificates that are generated for the cluster.
     #[arg(skip)]
     pub(crate) has_tls: bool,
-    /// Whether [`Cluster::proxies`] can break links. The members then talk through proxies.
+    /// Whether faults can break links. The members then talk through proxies.
     #[arg(skip)]
     pub(crate) can_cut_links: bool,
-    /// Whether the members run on simulated disks whose sync latency [`Cluster::set_sync_time`] can change.
+    /// Whether the members run on simulated disks whose sync latency a fault can change.
     #[arg(skip)]
     pub(crate) can_slow_disks: bool,
-    /// Whether each member has a disk of its own that [`Cluster::small_disk`] can fill. Needs root.
+    /// Whether each member has a disk of its own that a fault can fill. Needs root.
     #[arg(skip)]
     pub(crate) can_fill_disks: bool,
     /// Whether the members serve `/v2`, if they have that API.
@@ -151,22 +145,8 @@ impl SpawnArgs {
 pub(crate) struct Cluster {
     pub(crate) program: Program,
     args: SpawnArgs,
-    /// The ports of each node: for clients, for members, and a spare one. With TLS, the spare one serves
-    /// `/health`.
-    ports: Vec<[u16; 3]>,
-    nodes: Vec<Member>,
     certificates: Option<Certificates>,
-    /// For each node, the cgroups that limit its memory and its reads.
-    cgroups: Vec<Vec<Cgroup>>,
-    /// The handles that change the sync latency of each node's simulated disk. Empty if the disks are not
-    /// controlled.
-    disks: Vec<DiskControl>,
-    /// The proxies between the members. They exist only to add a round-trip time, or to cut links.
-    proxies: Option<Proxies>,
-    /// The size-limited file system of each node, or empty if the run fills no disks. They are
-    /// unmounted before their folder is removed.
-    small_disks: Vec<SmallDisk>,
-    folder: TempDir,
+    pub(crate) local: LocalCluster,
 }
 
 impl Cluster {
@@ -178,30 +158,29 @@ impl Cluster {
         require(program.target.can_run(count), &rule)?;
         let rtt = args.profile.get().rtt;
         program.target.check_rtt(count, rtt)?;
-        let mut folder = temporary_folder(&format!("varve-bench-{name}-"), args.dir.as_deref())?;
+        let folder = temporary_folder(&format!("varve-bench-{name}-"), args.dir.as_deref())?;
+        let network = Network::on_loopback(rtt, args.can_cut_links).with_tls(args.has_tls);
+        let mut local = LocalCluster::new(folder, network);
         if args.keep {
-            folder.disable_cleanup(true);
-            println!("{name}: data and logs stay in {}", folder.path().display());
+            local.keep_folder();
+            println!("{name}: data and logs stay in {}", local.path().display());
         }
-        let certificates = args.has_tls.then(|| Certificates::make(folder.path()));
+        local.add_members(count)?;
+        if args.can_fill_disks {
+            let added = local.add_small_disks().await;
+            added.map_err(|what| Error::failed("the members' disks", what))?;
+        }
+        let certificates = args.has_tls.then(|| Certificates::make(local.path()));
         let mut cluster = Self {
             program: program.clone(),
             args: args.clone(),
-            ports: Vec::new(),
-            nodes: Vec::new(),
             certificates: certificates.transpose()?,
-            cgroups: Vec::new(),
-            disks: Vec::new(),
-            proxies: (args.can_cut_links || !rtt.is_zero()).then(|| Proxies::new(rtt)),
-            small_disks: Vec::new(),
-            folder,
+            local,
         };
-        for name in (0..count).filter(|_| args.can_fill_disks).map(node_name) {
-            let disk = SmallDisk::new(cluster.path(), &name).await;
-            (cluster.small_disks).push(disk.map_err(|what| Error::failed(name, what))?);
+        for index in 0..count {
+            cluster.limit(index)?;
+            cluster.launch(index, None)?;
         }
-        cluster.add_ports(count)?;
-        (0..count).try_for_each(|_| cluster.add_node("new"))?;
         cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         cluster.check_settings().await?;
         Ok(cluster)
@@ -231,104 +210,73 @@ impl Cluster {
 
     /// Adds a learner, and starts it with an empty directory. Returns its endpoint at once.
     pub(crate) async fn add_learner(&mut self) -> Result<String> {
-        let index = self.nodes.len();
-        self.add_ports(1)?;
-        let add = Chore::AddLearner(&url(&self.advertised_peer(index)));
+        let index = self.local.members.len();
+        self.local.add_members(1)?;
+        let addresses = self.local.members[index].addresses;
+        let add = Chore::AddLearner(&addresses.peer_url());
         Admin::once(self.program.target, &self.endpoints()[0], add).await?;
-        self.add_node("existing")?;
-        Ok(self.address(self.ports[index][0]))
+        self.limit(index)?;
+        self.launch(index, Some(&self.local.initial_cluster()))?;
+        Ok(addresses.endpoint())
     }
 
-    /// Chooses the ports of `count` more nodes, and starts their proxies.
-    fn add_ports(&mut self, count: usize) -> Result<()> {
-        for ports @ [_, peer, _] in free_ports(count * 3)?.as_chunks().0 {
-            self.ports.push(*ports);
-            if let Some(proxies) = &mut self.proxies {
-                proxies.add("127.0.0.1", &format!("127.0.0.1:{peer}"))?;
-            }
-        }
-        Ok(())
-    }
-
-    fn add_node(&mut self, state: &str) -> Result<()> {
+    /// Gives a new node the limits of its memory and its disk.
+    fn limit(&mut self, index: usize) -> Result<()> {
         let limit = self.args.memory_mib.map(|mib| u64::from(mib) << 20);
         let memory = limit.map(Cgroup::make).transpose()?;
         let conditions = self.args.profile.conditions();
         let reads = cgroup::limit_reads(conditions, self.path(), memory.as_ref())?;
-        self.cgroups.push(memory.into_iter().chain(reads).collect());
-        if self.args.can_slow_disks {
-            self.disks.push(DiskControl::default());
-        }
-        let index = self.nodes.len();
-        self.nodes.push(Member::new(index, self.path()));
-        let child = self.spawn(index, state)?;
-        self.nodes[index].adopt(child);
+        let member = &mut self.local.members[index];
+        member.cgroups = memory.into_iter().chain(reads).collect();
+        member.disk_control = self.args.can_slow_disks.then(DiskControl::default);
         Ok(())
     }
 
-    /// Starts the process of a node, whose data lies beside its log.
-    fn spawn(&self, index: usize, initial_cluster_state: &str) -> Result<Child> {
-        let Program { target, binary, .. } = &self.program;
-        let ports = &self.ports;
-        let Member { name, log, .. } = &self.nodes[index];
-        let small_disk = self.small_disks.get(index);
-        let folder = &small_disk.map_or(self.path(), SmallDisk::path).join(name);
-        let mut command = cgroup::command(&self.cgroups[index], binary);
-        for name in NodeProcess::variables() {
-            command.env_remove(name);
-        }
+    /// Starts a node. `existing` is the `--initial-cluster` of a node that joins.
+    fn launch(&mut self, index: usize, existing: Option<&str>) -> Result<()> {
+        let mut command = self.local.command(index, &self.program.binary);
         command.envs(self.args.preload.iter().map(|it| ("LD_PRELOAD", it)));
         // Enable `/v2` by an environment variable, because a release of etcd without that API would
         // refuse the flag.
         command.envs(self.args.serves_v2.then_some(("ETCD_ENABLE_V2", "true")));
-        if let TargetKind::Other(peer) = target {
-            let site = PeerSite {
-                index,
-                folder,
-                ports,
-            };
-            std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
-            (peer.configure)(&mut command, &site).map_err(Error::io("write to", folder))?;
-            return self.launch(index, || start_logged(command, log));
+        if let Some(peer) = self.program.target.peer() {
+            self.configure_peer(peer, index, &mut command)?;
+        } else {
+            self.configure_tls(index, &mut command);
+            command.args(self.local.node_flags(index, existing));
+            command.args(self.flags());
         }
-        let extra = &self.flags();
-        let member = |at: usize| format!("{}={}", node_name(at), url(&self.advertised_peer(at)));
-        let members: Vec<_> = (0..ports.len()).map(member).collect();
-        let [client, peer, spare] = ports[index];
-        let flags = NodeFlags {
-            name,
-            data_dir: folder,
-            client: &self.address(client),
-            peer: &self.address(peer),
-            advertised_peer: &self.advertised_peer(index),
-            initial_cluster: &members.join(","),
-            initial_cluster_state,
-        };
-        if let Some(certificates) = &self.certificates {
-            command.args(certificates.flags());
-            command.arg(format!("--listen-metrics-urls=http://127.0.0.1:{spare}"));
-            // Give etcd a separate port for HTTP, because serving HTTP and gRPC on one TLS port
-            // halves its throughput. Set the port by an environment variable, which older releases
-            // ignore, whereas they would reject the flag. etcd refuses to start if both are given.
-            let has_flag = (extra.iter()).any(|arg| arg.contains("listen-client-http-urls"));
-            if matches!(target, TargetKind::Etcd) && !has_flag {
-                command.env("ETCD_LISTEN_CLIENT_HTTP_URLS", "http://127.0.0.1:0");
-            }
-        }
-        self.launch(index, || flags.start(command, extra, log))
+        self.local.launch(index, command, self.disk())
     }
 
-    /// Runs `start`, and attaches the process that it starts to the simulated disk and network of
-    /// node `index`.
-    fn launch(&self, index: usize, start: impl FnOnce() -> Result<Child> + Send) -> Result<Child> {
-        let node = match self.disks.get(index) {
-            Some(control) => self.disk().start_controlled(control.clone(), start)?,
-            None => self.disk().start(start)?,
+    fn configure_peer(&self, peer: &PeerSystem, index: usize, command: &mut Command) -> Result<()> {
+        let addresses = self.local.members.iter().map(|member| member.addresses);
+        let ports = addresses.map(|it| [it.client, it.peer, it.spare].map(|it| it.port()));
+        let folder = &self.local.members[index].data_dir;
+        let site = PeerSite {
+            index,
+            folder,
+            ports: &Vec::from_iter(ports),
         };
-        if let Some(proxies) = self.proxies.as_ref().filter(|_| self.args.can_cut_links) {
-            proxies.note_process(index, Some(node.id()));
+        std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
+        (peer.configure)(command, &site).map_err(Error::io("write to", folder))
+    }
+
+    /// Adds the certificates, if the cluster has any. The spare port then serves `/health`.
+    fn configure_tls(&self, index: usize, command: &mut Command) {
+        let Some(certificates) = &self.certificates else {
+            return;
+        };
+        let spare = self.local.members[index].addresses.spare;
+        command.args(certificates.flags());
+        command.arg(format!("--listen-metrics-urls=http://{spare}"));
+        // Give etcd a separate port for HTTP, because serving HTTP and gRPC on one TLS port halves
+        // its throughput. Set the port by an environment variable, which older releases ignore,
+        // whereas they would reject the flag. etcd refuses to start if both are given.
+        let has_flag = (self.flags().iter()).any(|arg| arg.contains("listen-client-http-urls"));
+        if matches!(self.program.target, TargetKind::Etcd) && !has_flag {
+            command.env("ETCD_LISTEN_CLIENT_HTTP_URLS", "http://127.0.0.1:0");
         }
-        Ok(node)
     }
 
     fn disk(&self) -> DiskModel {
@@ -347,177 +295,93 @@ impl Cluster {
         }
     }
 
-    /// Returns the address at which the other nodes reach a node.
-    fn advertised_peer(&self, index: usize) -> String {
-        let proxy = self.proxies.as_ref().map(|it| it.address(index).port());
-        self.address(proxy.unwrap_or(self.ports[index][1]))
-    }
-
-    fn address(&self, port: u16) -> String {
-        let scheme = if self.args.has_tls { "https://" } else { "" };
-        format!("{scheme}127.0.0.1:{port}")
-    }
-
     /// Returns the client endpoints.
     pub(crate) fn endpoints(&self) -> Vec<String> {
-        self.ports.iter().map(|it| self.address(it[0])).collect()
+        let members = self.local.members.iter();
+        members.map(|it| it.addresses.endpoint()).collect()
     }
 
     /// Returns the endpoints that serve `/health` and `/metrics` without TLS.
     pub(crate) fn plain_endpoints(&self) -> Vec<String> {
-        let plain = |&[client, _, spare]: &[u16; 3]| {
-            let port = if self.args.has_tls { spare } else { client };
-            format!("127.0.0.1:{port}")
-        };
-        self.ports.iter().map(plain).collect()
+        let plain = |member| plain_endpoint(member, self.args.has_tls);
+        self.local.members.iter().map(plain).collect()
     }
 
     /// Returns the folder with the nodes' data and logs.
     pub(crate) fn path(&self) -> &Path {
-        self.folder.path()
-    }
-
-    /// Returns the id of a node's process, or 0 while it is stopped.
-    pub(crate) fn pid(&self, index: usize) -> u32 {
-        self.nodes[index].pid().unwrap_or(0)
+        self.local.path()
     }
 
     /// Returns the ids of the processes of all running nodes.
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.nodes.iter().filter_map(Member::pid).collect()
+        self.local.members.iter().filter_map(Member::pid).collect()
     }
 
     /// Returns the largest memory use of any node, excluding mapped files.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        let bytes = |node: &Member| proc_bytes(&format!("/proc/{}/status", node.pid()?), "RssAnon");
-        self.nodes.iter().filter_map(bytes).max().unwrap_or(0)
+        let bytes = |pid| proc_bytes(&format!("/proc/{pid}/status"), "RssAnon");
+        self.pids().into_iter().filter_map(bytes).max().unwrap_or(0)
     }
 
     /// Returns the CPU time of all nodes so far, in nanoseconds.
     pub(crate) fn cpu_nanos(&self) -> u64 {
         let ticks = |pid| noise::process_stat(pid, noise::BUSY_TICKS);
-        self.nodes
-            .iter()
-            .filter_map(Member::pid)
-            .map(ticks)
-            .sum::<u64>()
-            * noise::NANOS_PER_TICK
-    }
-
-    /// Returns the proxies, which inject link faults.
-    pub(crate) fn proxies(&self) -> &Proxies {
-        let proxies = self.proxies.as_ref().filter(|_| self.args.can_cut_links);
-        proxies.expect("the cluster was started with `can_cut_links`")
-    }
-
-    /// Cuts or restores the link between two nodes in both directions. A cut link holds its data
-    /// until it is restored.
-    pub(crate) fn set_cut(&self, one: usize, other: usize, is_cut: bool) {
-        let proxies = self.proxies();
-        proxies.set_cut(one, other, is_cut);
-        proxies.set_cut(other, one, is_cut);
-    }
-
-    /// Returns the disk of a node.
-    pub(crate) fn small_disk(&self, index: usize) -> &SmallDisk {
-        let disk = self.small_disks.get(index);
-        disk.expect("the cluster was started with `can_fill_disks`")
-    }
-
-    /// Changes the sync latency of a node's disk.
-    pub(crate) fn set_sync_time(&self, index: usize, time: Duration) {
-        let disk = self.disks.get(index);
-        let disk = disk.expect("the cluster was started with `can_slow_disks`");
-        disk.set_sync_time(time);
-    }
-
-    /// Gives a node's disk the sync latency of the flags again.
-    pub(crate) fn reset_sync_time(&self, index: usize) {
-        self.set_sync_time(index, self.args.profile.conditions().profile.sync_time);
-    }
-
-    /// Pauses a node with SIGSTOP.
-    pub(crate) fn pause(&self, index: usize) {
-        self.nodes[index].signal(Signal::STOP);
-    }
-
-    /// Continues a node after [`Cluster::pause`].
-    pub(crate) fn resume(&self, index: usize) {
-        self.nodes[index].signal(Signal::CONT);
-    }
-
-    /// Kills a node without waiting for its exit.
-    pub(crate) fn signal_kill(&mut self, index: usize) {
-        self.nodes[index].signal(Signal::KILL);
-    }
-
-    /// Kills a node, and waits for its exit.
-    pub(crate) fn kill(&mut self, index: usize) {
-        self.nodes[index].kill();
+        self.pids().into_iter().map(ticks).sum::<u64>() * noise::NANOS_PER_TICK
     }
 
     /// Stops a node with SIGTERM, and waits for its exit. Kills it if that takes too long.
     pub(crate) async fn stop(&mut self, index: usize) {
-        self.nodes[index].stop(NODE_STOP_TIMEOUT).await;
-    }
-
-    /// Starts a node that was killed or stopped.
-    pub(crate) fn restart(&mut self, index: usize) -> Result<()> {
-        self.kill(index);
-        let child = self.spawn(index, "new")?;
-        self.nodes[index].adopt(child);
-        Ok(())
-    }
-
-    /// Starts a node again if it has exited.
-    pub(crate) fn revive(&mut self, index: usize) -> Result<()> {
-        if self.nodes[index].is_running() {
-            return Ok(());
-        }
-        self.restart(index)
+        self.local.members[index].stop(NODE_STOP_TIMEOUT).await;
     }
 
     /// Stops one node after the other with SIGTERM. Returns whether each exited within `limit`.
     pub(crate) async fn terminate(&mut self, limit: Duration) -> bool {
         let mut have_exited = true;
-        for node in &mut self.nodes {
+        for node in &mut self.local.members {
             have_exited &= node.stop(limit).await;
         }
         have_exited
     }
 
-    /// Kills all nodes and starts them again. Returns the time from their start until they are healthy.
+    /// Kills all nodes, and starts [`Self::program`] in their directories. Returns the time from
+    /// their start until they are healthy.
     pub(crate) async fn crash(&mut self) -> Result<Duration> {
-        (0..self.nodes.len()).for_each(|index| self.kill(index));
+        self.local.kill_all();
         let started = Instant::now();
-        (0..self.nodes.len()).try_for_each(|index| self.restart(index))?;
+        (0..self.local.members.len()).try_for_each(|index| self.launch(index, None))?;
         self.wait_healthy(RECOVERY_TIMEOUT).await?;
         Ok(started.elapsed())
     }
 
     /// Fails if a node has exited by itself.
     pub(crate) fn check_alive(&mut self) -> Result<()> {
-        self.nodes.iter_mut().try_for_each(Member::check_alive)
+        self.local.check_alive()
     }
 
     pub(crate) async fn wait_healthy(&mut self, timeout: Duration) -> Result<()> {
-        let target = self.program.target;
-        let endpoints = self.plain_endpoints();
-        let probe = async |index| health(target, &endpoints, index).boxed_local().await;
-        member::wait_healthy(&mut Vec::from_iter(&mut self.nodes), timeout, probe).await
+        let count = self.local.members.len();
+        let probe = async |member: &Member| {
+            let endpoint = plain_endpoint(member, self.args.has_tls);
+            let health = health(self.program.target, &endpoint, count);
+            health.boxed_local().await
+        };
+        self.local.wait_healthy(timeout, probe).await
     }
 }
 
-/// Checks the health of node `index` among these endpoints. Fails if the node does not serve
-/// requests.
+fn plain_endpoint(member: &Member, has_tls: bool) -> String {
+    let Addresses { client, spare, .. } = member.addresses;
+    if has_tls { spare } else { client }.to_string()
+}
+
+/// Checks the health of one of `count` nodes. Fails if the node does not serve requests.
 async fn health(
     target: TargetKind,
-    endpoints: &[String],
-    index: usize,
+    endpoint: &str,
+    count: usize,
 ) -> std::result::Result<(), String> {
-    let endpoint = &endpoints[index];
     if let Some(peer) = target.peer() {
-        let ready = prepare(peer, endpoint, endpoints.len());
+        let ready = prepare(peer, endpoint, count);
         let ready = tokio::time::timeout(PEER_GREETING_TIMEOUT, ready).await;
         return ready.map_err(|_| "no answer")?;
     }
@@ -528,23 +392,8 @@ async fn health(
 }
 
 impl Drop for Cluster {
-    /// Asks every node to stop, and kills those that do not.
     fn drop(&mut self) {
-        for node in &self.nodes {
-            node.signal(Signal::TERM);
-            // Resume a paused node, so that it can handle the SIGTERM.
-            node.signal(Signal::CONT);
-        }
-        let deadline = Instant::now() + NODE_STOP_TIMEOUT;
-        for node in &mut self.nodes {
-            while node.is_running() && Instant::now() < deadline {
-                std::thread::sleep(NODE_STOP_POLL_INTERVAL);
-            }
-            if node.is_running() {
-                eprintln!("varve-bench: node {} does not stop, killing it", node.name);
-            }
-            node.kill();
-        }
+        self.local.stop_all(NODE_STOP_TIMEOUT);
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
-use varve_harness::node::NodeProcess;
-use varve_harness::process::{NodeFlags, free_ports, url};
+use varve_harness::cluster::LocalCluster;
+use varve_harness::member::Member;
 
 use crate::{bench, read, text};
 
@@ -29,38 +29,17 @@ fn results(folder: &Path, command: &mut Command) -> (String, Value) {
     (text(&output), read(&folder.join("a.json")))
 }
 
-/// Starts a node in `folder`, and returns it with its endpoint once it is healthy.
-fn running_node(folder: &Path) -> (NodeProcess, String) {
-    let ports = free_ports(2).unwrap();
-    let [client, peer] = [0, 1].map(|at| format!("127.0.0.1:{}", ports[at]));
-    let flags = NodeFlags {
-        name: "n1",
-        data_dir: &folder.join("n1"),
-        client: &client,
-        peer: &peer,
-        advertised_peer: &peer,
-        initial_cluster: &format!("n1={}", url(&peer)),
-        initial_cluster_state: "new",
+/// Starts a node, and returns it with its endpoint once it is healthy.
+#[tokio::main(flavor = "current_thread")]
+async fn running_node() -> (LocalCluster, String) {
+    let mut node = LocalCluster::of_one(varve().as_ref(), &["--wal-group-kib=64"]).unwrap();
+    let client = node.members[0].addresses.endpoint();
+    let probe = async |_: &Member| match varve_harness::http::get(&client, "/health").await? {
+        (200, _) => Ok(()),
+        (_, body) => Err(body),
     };
-    let extra = ["--wal-group-kib=64".to_owned()];
-    let node = flags.start(
-        NodeProcess::command(varve()),
-        &extra,
-        &folder.join("n1.log"),
-    );
-    let node = NodeProcess(node.unwrap());
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let started = Instant::now();
-    while !matches!(
-        runtime.block_on(varve_harness::http::get(&client, "/health")),
-        Ok((200, _))
-    ) {
-        assert!(
-            started.elapsed() < Duration::from_secs(120),
-            "the node does not start"
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let healthy = node.wait_healthy(Duration::from_secs(120), probe);
+    healthy.await.unwrap();
     (node, client)
 }
 
@@ -118,8 +97,7 @@ fn no_variable_reaches_a_node_without_being_named() {
 
 #[test]
 fn two_generators_with_keys_of_their_own_load_one_node_and_count_its_syncs() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_node, endpoint) = running_node(folder.path());
+    let (_node, endpoint) = running_node();
     let mix = "-p readproportion=4 -p updateproportion=4 -p deleteproportion=1 -p scanproportion=1";
     let generate = |prefix: &str| {
         let own = tempfile::tempdir().unwrap();

@@ -8,7 +8,7 @@ use varve_harness::Error;
 use varve_harness::duration::parse_duration;
 use varve_harness::profile::ProfileArgs;
 
-use crate::fault::{Fault, parse_fault};
+use crate::fault_kind::{FaultKind, parse_fault};
 
 /// Maximum number of nodes. A larger cluster shows nothing new.
 const MAX_NODES: usize = 9;
@@ -33,7 +33,7 @@ pub struct TortureArgs {
     /// Inflict only this kind of fault, named as in the result table, such as "kill -9" or
     /// "power loss of all". Repeatable.
     #[arg(long, value_name = "KIND", value_parser = parse_fault)]
-    pub(crate) fault: Vec<Fault>,
+    pub(crate) fault: Vec<FaultKind>,
     #[command(flatten)]
     pub(crate) profile: ProfileArgs,
     /// Do without network namespaces, mounts and power loss, even as root.
@@ -76,7 +76,7 @@ impl TortureArgs {
             return Err(Error::Usage(text));
         }
         if self.wants_late_writes() && self.profile.conditions().slows_disks() {
-            let name = Fault::LateWrite.name();
+            let name = FaultKind::LateWrite.name();
             return Err(Error::Usage(format!(
                 "--fault {name:?} needs io_uring, which a slow disk refuses: add --sync-time 0 \
                  --disk-rate 0, and leave out --disk-iops"
@@ -86,7 +86,7 @@ impl TortureArgs {
     }
 
     pub(crate) fn wants_late_writes(&self) -> bool {
-        self.fault.contains(&Fault::LateWrite)
+        self.fault.contains(&FaultKind::LateWrite)
     }
 
     /// Returns the arguments of a command line without the command's name.

@@ -1,25 +1,24 @@
-//! The members: processes that are started, killed, paused and replaced.
+//! The cluster of a run: members with the flags, the disks and the network that the faults need.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tempfile::TempDir;
 use varve_client::{Client, ClientConfig};
 use varve_harness::cgroup::WriteLimit;
+use varve_harness::cluster::{Fault, LocalCluster, Network};
 use varve_harness::conditions::Conditions;
 use varve_harness::files::temporary_folder;
 use varve_harness::http::{self, Metrics};
-use varve_harness::member::{self, Member, node_name};
-use varve_harness::node::NodeProcess;
-use varve_harness::process::{NodeFlags, Signal};
+use varve_harness::member::Member;
+use varve_harness::process::Signal;
 use varve_harness::slow_disk::{DiskModel, Writes};
 use varve_harness::small_disk::SmallDisk;
 use varve_power::{Lost, PowerDisk};
 
 use crate::args::TortureArgs;
 use crate::mechanisms::{self, Counters};
-use crate::network::{Addresses, Network};
 use crate::tuning::{
     DIAL_TIMEOUT, EXIT_TIMEOUT, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, READY_TIMEOUT,
 };
@@ -33,29 +32,14 @@ const QUOTA_BYTES_PER_SECOND: u64 = 256;
 /// The write bandwidth of a throttled member. A group commit of a few KiB then takes longer than a restart.
 const SLOW_BYTES_PER_SECOND: u64 = 10_000;
 
-/// One member.
-pub(crate) struct MemberProcess {
-    pub(crate) node: Member,
-    pub(crate) place: Addresses,
-    pub(crate) data_dir: PathBuf,
-    initial_cluster: String,
-    initial_cluster_state: &'static str,
-    /// The member's code path counters for the coverage report, as last scraped from `/metrics`. A restart
-    /// resets them, so each start of the process has its own element.
-    pub(crate) counters: Vec<Counters>,
-}
-
 /// All members, with their network and disks. Dropping it stops the processes and removes
 /// everything. The fields are dropped in their order, so a mount is removed before its underlying
 /// disk.
 pub(crate) struct Cluster {
-    pub(crate) members: Vec<MemberProcess>,
     /// The members' file systems that can lose power. Empty if this machine cannot simulate power
     /// losses.
     power: Vec<Arc<PowerDisk>>,
-    /// The members' small disks, which a fault can fill. Empty if this machine cannot create them.
-    pub(crate) disks: Vec<SmallDisk>,
-    pub(crate) network: Network,
+    pub(crate) local: LocalCluster,
     pub(crate) conditions: Conditions,
     /// Faults that this machine does not allow, and why.
     pub(crate) unavailable: Vec<(&'static str, String)>,
@@ -63,7 +47,9 @@ pub(crate) struct Cluster {
     extra_args: Vec<String>,
     /// The storage engines, which are assigned to the members round-robin.
     engines: Vec<String>,
-    folder: TempDir,
+    /// The code path counters for the coverage report, as last scraped from `/metrics`. A restart
+    /// resets them, so the key is a member's index with the number of its process.
+    pub(crate) counters: BTreeMap<(usize, usize), Counters>,
 }
 
 impl Cluster {
@@ -71,7 +57,6 @@ impl Cluster {
     pub(crate) async fn start(args: &TortureArgs, binary: &Path) -> Result<Self, String> {
         let folder = temporary_folder("varve-torture-", args.dir.as_deref())
             .map_err(|error| error.to_string())?;
-        let path = folder.path();
         let count = args.nodes;
         let may_use_root = match (args.no_root, rustix::process::geteuid().is_root()) {
             (true, _) => Err("--no-root"),
@@ -79,16 +64,28 @@ impl Cluster {
             (false, true) => Ok(()),
         };
         let mut unavailable = Vec::new();
-        let (conditions, why) = crate::profile::choose(args, path)?;
+        let (conditions, why) = crate::profile::choose(args, folder.path())?;
         unavailable.extend(why.map(|why| ("slow disks", why)));
-        let (network, places, why) =
-            Network::new(count, conditions.profile.rtt, may_use_root).await?;
-        unavailable.extend(why.map(|why| ("link down", why)));
-        let disks = make_disks(path, count, may_use_root).await;
-        let disks = disks.unwrap_or_else(|why| {
-            unavailable.push(("disk full, disk hangs", why));
-            Vec::new()
+        let rtt = conditions.profile.rtt;
+        let namespaces = async {
+            may_use_root?;
+            Network::of_namespaces(rtt, count).await
+        };
+        let network = namespaces.await.unwrap_or_else(|why| {
+            unavailable.push(("link down", why));
+            Network::on_loopback(rtt, true)
         });
+        let mut local = LocalCluster::new(folder, network);
+        local
+            .add_members(count)
+            .map_err(|error| error.to_string())?;
+        let disks = async {
+            may_use_root?;
+            local.add_small_disks().await
+        };
+        if let Err(why) = disks.await {
+            unavailable.push(("disk full, disk hangs", why));
+        }
         // Use the power-loss file system only if the faults need it. FUSE keeps a killed process
         // alive until its writes finish, so a write can outlive its process only on the real disk.
         let takes_power = args.fault.is_empty() || args.fault.iter().any(|kind| kind.takes_power());
@@ -97,47 +94,29 @@ impl Cluster {
         } else {
             Err("not requested")
         };
-        let power = make_power_disks(path, count, &disks, may_lose_power);
+        let power = make_power_disks(&local, may_lose_power);
         let power = power.unwrap_or_else(|why| {
             unavailable.push(("power loss, power loss of all", why));
             Vec::new()
         });
+        for (member, disk) in local.members.iter_mut().zip(&power) {
+            member.data_dir = disk.data_dir();
+        }
         let late = why_no_late_writes(!power.is_empty(), conditions);
         let late = late.map(|why| ("kill -9 during a slow write", why.to_owned()));
         unavailable.extend(late);
 
-        let url = |(index, place): (usize, &Addresses)| {
-            format!("{}=http://{}", node_name(index), place.advertised_peer)
-        };
-        let urls: Vec<String> = places.iter().enumerate().map(url).collect();
-        let members = places
-            .into_iter()
-            .enumerate()
-            .map(|(index, place)| MemberProcess {
-                node: Member::new(index, path),
-                place,
-                data_dir: match (power.get(index), disks.get(index)) {
-                    (Some(disk), _) => disk.data_dir(),
-                    (None, Some(disk)) => disk.path().join("data"),
-                    (None, None) => path.join(node_name(index)),
-                },
-                initial_cluster: urls.join(","),
-                initial_cluster_state: "new",
-                counters: Vec::new(),
-            });
         let mut cluster = Self {
-            members: members.collect(),
             power,
-            disks,
-            network,
+            local,
             conditions,
             unavailable,
             binary: binary.to_owned(),
             extra_args: extra_args(args, conditions),
             engines: args.engines.clone(),
-            folder,
+            counters: BTreeMap::new(),
         };
-        (0..count).try_for_each(|index| cluster.spawn(index))?;
+        (0..count).try_for_each(|index| cluster.launch(index, None))?;
         cluster.wait_ready().await?;
         Ok(cluster)
     }
@@ -150,8 +129,8 @@ impl Cluster {
         );
         let flags = self.conditions.flags().join(" ");
         println!("profile: {} ({flags})", self.conditions);
-        println!("network: {}", self.network.describe());
-        let disks = self.disks.first().map(|_| SmallDisk::describe());
+        println!("network: {}", self.local.network.describe());
+        let disks = self.has_small_disks().then(SmallDisk::describe);
         println!("disks: {}", disks.as_deref().unwrap_or("plain folders"));
         if self.can_lose_power() {
             println!("power: what is not synced can be lost (FUSE over each disk)");
@@ -163,16 +142,21 @@ impl Cluster {
 
     /// Returns the folder that holds the logs and all data.
     pub(crate) fn path(&self) -> &Path {
-        self.folder.path()
+        self.local.path()
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.members.len()
+        self.local.members.len()
+    }
+
+    /// Returns the endpoint at which a member serves clients.
+    pub(crate) fn endpoint(&self, index: usize) -> String {
+        self.local.members[index].addresses.endpoint()
     }
 
     /// Returns a client that tries member `first` first.
     pub(crate) fn client(&self, first: usize, command_timeout: Duration) -> Client {
-        let endpoints = self.members.iter().map(|m| m.place.client.clone());
+        let endpoints = (0..self.count()).map(|index| self.endpoint(index));
         let mut endpoints: Vec<_> = endpoints.collect();
         endpoints.rotate_left(first % self.count());
         let config = ClientConfig {
@@ -185,31 +169,20 @@ impl Cluster {
         Client::new(&endpoints, config).expect("every endpoint is a valid address")
     }
 
-    /// Starts a member's process.
-    pub(crate) fn spawn(&mut self, index: usize) -> Result<(), String> {
-        let disk = self.slow_disk();
-        let member = &mut self.members[index];
-        let prefix = member.place.prefix.iter().map(Path::new);
-        let words: Vec<_> = prefix.chain([&*self.binary]).collect();
-        let mut command = NodeProcess::command(words[0]);
-        command.args(&words[1..]);
+    /// Starts a new member. `existing` is the `--initial-cluster` of a member that joins.
+    pub(crate) fn launch(&mut self, index: usize, existing: Option<&str>) -> Result<(), String> {
+        let mut command = self.local.command(index, &self.binary);
         let engine = self.engines.iter().cycle().nth(index);
         command.args(engine.map(|engine| format!("--engine={engine}")));
-        let flags = NodeFlags {
-            name: &member.node.name,
-            data_dir: &member.data_dir,
-            client: &member.place.client,
-            peer: &member.place.peer,
-            advertised_peer: &member.place.advertised_peer,
-            initial_cluster: &member.initial_cluster,
-            initial_cluster_state: member.initial_cluster_state,
-        };
-        let child = disk.start(|| flags.start(command, &self.extra_args, &member.node.log));
-        let child = child.map_err(|error| error.to_string())?;
-        self.network.note_process(index, Some(child.id()));
-        member.node.adopt(child);
-        member.counters.push(Counters::new());
-        Ok(())
+        command.args(self.local.node_flags(index, existing));
+        command.args(&self.extra_args);
+        let launched = self.local.launch(index, command, self.slow_disk());
+        launched.map_err(|error| error.to_string())
+    }
+
+    /// Starts a member again after its exit.
+    pub(crate) fn restart(&mut self, index: usize) -> Result<(), String> {
+        self.local.restart(index).map_err(|error| error.to_string())
     }
 
     fn slow_disk(&self) -> DiskModel {
@@ -221,23 +194,14 @@ impl Cluster {
         DiskModel::new(self.conditions, writes).holding_stream_writes(!self.engines.is_empty())
     }
 
-    /// Starts a member that joins the existing cluster.
-    pub(crate) fn spawn_joining(&mut self, index: usize, cluster: String) -> Result<(), String> {
-        self.members[index].initial_cluster = cluster;
-        self.members[index].initial_cluster_state = "existing";
-        self.spawn(index)
-    }
-
     /// Sends a signal to a member if it is running.
     pub(crate) fn signal(&self, index: usize, signal: Signal) {
-        self.members[index].node.signal(signal);
+        self.local.members[index].signal(signal);
     }
 
-    /// Kills a member with SIGKILL and waits for its exit.
-    pub(crate) async fn kill(&mut self, index: usize) {
-        self.signal(index, Signal::KILL);
-        // A process exits at once unless its disk is frozen, and no disk is frozen now.
-        let _ = self.wait_for_exit(index).await;
+    /// Returns whether each member has a disk that a fault can fill or freeze.
+    pub(crate) fn has_small_disks(&self) -> bool {
+        !self.local.small_disks.is_empty()
     }
 
     /// Returns whether members can lose power on this machine.
@@ -247,14 +211,15 @@ impl Cluster {
 
     /// Returns whether this machine can delay a write until after the writing process has exited.
     pub(crate) fn can_write_late(&self) -> bool {
-        !self.disks.is_empty()
+        self.has_small_disks()
             && why_no_late_writes(self.can_lose_power(), self.conditions).is_none()
     }
 
     /// Slows all writes of a member's process to its disk.
     pub(crate) fn slow_writes(&self, index: usize) -> Result<WriteLimit, String> {
-        let pid = self.members[index].node.pid().ok_or("it is not running")?;
-        let limit = WriteLimit::of(pid, self.disks[index].path(), SLOW_BYTES_PER_SECOND);
+        let pid = self.local.members[index].pid().ok_or("it is not running")?;
+        let disk = self.local.small_disks[index].path();
+        let limit = WriteLimit::of(pid, disk, SLOW_BYTES_PER_SECOND);
         limit.map_err(|error| error.to_string())
     }
 
@@ -286,21 +251,19 @@ impl Cluster {
     /// Waits for the exit of a member's process and returns its exit code. Returns `None` if
     /// it is not running or was killed by a signal.
     pub(crate) async fn wait_for_exit(&mut self, index: usize) -> Result<Option<i32>, String> {
-        let status = self.members[index].node.wait_for_exit(EXIT_TIMEOUT).await;
+        let status = self.local.members[index].wait_for_exit(EXIT_TIMEOUT).await;
         let status = status.map_err(|error| error.to_string())?;
-        self.network.note_process(index, None);
         Ok(status.and_then(|it| it.code()))
     }
 
     /// Fails if a member has exited by itself.
     pub(crate) fn check_alive(&mut self) -> Result<(), String> {
-        let mut nodes = self.members.iter_mut().map(|member| &mut member.node);
-        (nodes.try_for_each(Member::check_alive)).map_err(|error| error.to_string())
+        self.local.check_alive().map_err(|error| error.to_string())
     }
 
     /// Fails if a member has set files aside as damaged, because no fault damages files.
     pub(crate) fn check_undamaged(&self) -> Result<(), String> {
-        for member in &self.members {
+        for member in &self.local.members {
             let Ok(entries) = std::fs::read_dir(member.data_dir.join("member")) else {
                 continue; // The member is being replaced.
             };
@@ -308,7 +271,7 @@ impl Cluster {
                 if entry.file_name().to_string_lossy().starts_with("damaged-") {
                     return Err(format!(
                         "{} set its files aside as damaged, but nothing damaged them; see its log",
-                        member.node.name
+                        member.name
                     ));
                 }
             }
@@ -318,9 +281,9 @@ impl Cluster {
 
     /// Returns the member that says it leads, if there is one.
     pub(crate) async fn leader(&self) -> Option<usize> {
-        for (index, member) in self.members.iter().enumerate() {
-            if member.node.pid().is_some()
-                && let Ok(metrics) = Metrics::read(&member.place.client).await
+        for (index, member) in self.local.members.iter().enumerate() {
+            if member.pid().is_some()
+                && let Ok(metrics) = Metrics::read(&member.addresses.endpoint()).await
                 && metrics.find("etcd_server_is_leader") == Some(1.0)
             {
                 return Some(index);
@@ -331,46 +294,48 @@ impl Cluster {
 
     /// Saves the code path counters from `/metrics` of each member that answers.
     pub(crate) async fn read_counters(&mut self) {
-        for member in &mut self.members {
-            if let Some(counters) = member.counters.last_mut()
-                && let Ok(page) = Metrics::read(&member.place.client).await
-            {
-                *counters = mechanisms::counters(&page);
+        for (index, member) in self.local.members.iter().enumerate() {
+            if let Ok(page) = Metrics::read(&member.addresses.endpoint()).await {
+                let process = (index, member.starts());
+                self.counters.insert(process, mechanisms::counters(&page));
             }
         }
     }
 
     /// Waits until every member answers linearizable reads.
     pub(crate) async fn wait_ready(&mut self) -> Result<(), String> {
-        let endpoints = Vec::from_iter(self.members.iter().map(|it| it.place.client.clone()));
-        let probe = async |index: usize| match http::get(&endpoints[index], "/readyz").await? {
-            (200, _) => Ok(()),
-            (status, _) => Err(format!(
-                "/readyz answers {status}, although no fault is left"
-            )),
+        let probe = async |member: &Member| {
+            let endpoint = member.addresses.endpoint();
+            match http::get(&endpoint, "/readyz").await? {
+                (200, _) => Ok(()),
+                (status, _) => Err(format!(
+                    "/readyz answers {status}, although no fault is left"
+                )),
+            }
         };
-        let mut nodes = Vec::from_iter(self.members.iter_mut().map(|it| &mut it.node));
-        let ready = member::wait_healthy(&mut nodes, READY_TIMEOUT, probe).await;
+        let ready = self.local.wait_healthy(READY_TIMEOUT, probe).await;
         ready.map_err(|error| error.to_string())
     }
 
     /// Repairs every fault and waits until all members are ready. Repairs that fail are ignored:
     /// most of the faults are not active.
     pub(crate) async fn heal(&mut self) -> Result<(), String> {
-        for disk in &mut self.disks {
-            disk.thaw_blocking();
-            let _ = disk.empty();
-        }
         for index in 0..self.count() {
-            self.signal(index, Signal::CONT);
-            let _ = self.network.set_link(index, true).await;
-            for other in 0..self.count() {
-                let _ = self.network.set_cut(other, index, false).await;
+            let links = self.local.links_from(index).into_iter();
+            let cuts = links.map(|link| Fault::Cut(vec![link]));
+            let others = [
+                Fault::FrozenDisk(index),
+                Fault::FullDisk(index),
+                Fault::Pause(vec![index]),
+                Fault::InterfaceDown(index),
+            ];
+            for fault in others.into_iter().chain(cuts) {
+                let _ = self.local.repair(&fault).await;
             }
         }
         for index in 0..self.count() {
-            if self.members[index].node.pid().is_none() {
-                self.spawn(index)?;
+            if self.local.members[index].pid().is_none() {
+                self.restart(index)?;
             }
         }
         self.wait_ready().await
@@ -379,26 +344,20 @@ impl Cluster {
     /// Stops the members, removes their data and keeps their logs. Returns the logs' folder.
     pub(crate) fn keep_logs(&mut self) -> PathBuf {
         self.stop();
-        self.folder.disable_cleanup(true);
-        for member in &self.members {
+        self.local.keep_folder();
+        for member in &self.local.members {
             let _ = std::fs::remove_dir_all(&member.data_dir);
-            let _ = std::fs::remove_file(self.path().join(format!("{}.image", member.node.name)));
-            let _ =
-                std::fs::remove_dir_all(self.path().join(format!("{}.files", member.node.name)));
+            let _ = std::fs::remove_file(self.path().join(format!("{}.image", member.name)));
+            let _ = std::fs::remove_dir_all(self.path().join(format!("{}.files", member.name)));
         }
         self.path().to_owned()
     }
 
     /// Kills the members and unmounts their disks.
     fn stop(&mut self) {
-        for disk in &mut self.disks {
-            disk.thaw_blocking();
-        }
-        for member in &mut self.members {
-            member.node.kill();
-        }
+        self.local.kill_all();
         self.power.clear();
-        self.disks.clear();
+        self.local.small_disks.clear();
     }
 }
 
@@ -430,33 +389,18 @@ fn extra_args(args: &TortureArgs, conditions: Conditions) -> Vec<String> {
     [&[quota, checkpoints], &disk[..], &args.varve_arg[..]].concat()
 }
 
-async fn make_disks(
-    folder: &Path,
-    count: usize,
-    may_use_root: Result<(), &str>,
-) -> Result<Vec<SmallDisk>, String> {
-    may_use_root?;
-    let mut disks = Vec::new();
-    for index in 0..count {
-        disks.push(SmallDisk::new(folder, &node_name(index)).await?);
-    }
-    Ok(disks)
-}
-
 /// Makes a file system that can lose power for each member, on its small disk if it has one.
 fn make_power_disks(
-    folder: &Path,
-    count: usize,
-    disks: &[SmallDisk],
+    cluster: &LocalCluster,
     may_use_root: Result<(), &str>,
 ) -> Result<Vec<Arc<PowerDisk>>, String> {
     may_use_root?;
-    let make = |index: usize| {
-        let files = match disks.get(index) {
+    let make = |(index, Member { name, .. }): (usize, &Member)| {
+        let files = match cluster.small_disks.get(index) {
             Some(disk) => disk.path().join("files"),
-            None => folder.join(format!("{}.files", node_name(index))),
+            None => cluster.path().join(format!("{name}.files")),
         };
-        PowerDisk::new(folder, &node_name(index), &files).map(Arc::new)
+        PowerDisk::new(cluster.path(), name, &files).map(Arc::new)
     };
-    (0..count).map(make).collect()
+    cluster.members.iter().enumerate().map(make).collect()
 }

@@ -6,10 +6,10 @@
 //! replay a run exactly; `varve-sim` does that.
 //!
 //! A run has four parts:
-//! - `cluster` owns the members: their processes, `network`, small disks, and a file
+//! - `cluster` owns the members: their processes, network, small disks, and a file
 //!   system that loses unsynced data at a power loss (`varve-power`). A `profile` makes
 //!   links and disks slower.
-//! - `nemesis` inflicts one `fault` after another.
+//! - `nemesis` inflicts one fault after another, each of a `fault_kind`.
 //! - `clients`, `bulk` and `watchers` use the cluster meanwhile and write into one `record`.
 //! - `verdict` checks the record at the end, with the checkers of `varve-sim`, and `report` prints
 //!   the result, with the code paths that ran (`mechanisms`).
@@ -20,10 +20,9 @@ mod args;
 mod bulk;
 mod clients;
 mod cluster;
-mod fault;
+mod fault_kind;
 mod mechanisms;
 mod nemesis;
-mod network;
 mod profile;
 mod record;
 mod report;

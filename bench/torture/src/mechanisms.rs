@@ -11,7 +11,7 @@ use self::CountSource::*;
 use crate::args::TortureArgs;
 use crate::bulk::LARGE;
 use crate::cluster::Cluster;
-use crate::fault::Fault::{self, *};
+use crate::fault_kind::FaultKind::{self, *};
 use crate::record::Progress;
 use crate::tuning::LONG_RUN;
 
@@ -27,7 +27,7 @@ enum CountSource {
 /// The code paths of a node that a long run must exercise. Each has a name, the faults that are sure to
 /// trigger it (empty if it needs none), and the source of its count.
 #[rustfmt::skip]
-const MECHANISMS: &[(&str, &[Fault], CountSource)] = &[
+const MECHANISMS: &[(&str, &[FaultKind], CountSource)] = &[
     ("new leader seen", &[], Log(": leader is ")),
     ("membership changed", &[ReplaceMember], Log("membership changed at entry")),
     ("snapshot installed", &[ReplaceMember], Log("replaced store ")),
@@ -66,14 +66,14 @@ pub(crate) fn counters(page: &Metrics) -> Counters {
 /// Returns how often each mechanism ran. A mechanism is omitted if the run had none of the faults
 /// that trigger it, unless it ran anyway.
 pub(crate) fn count(cluster: &Cluster, progress: &Progress, operations: &[Operation]) -> Counters {
-    let members = || cluster.members.iter();
-    let logs = members().map(|member| std::fs::read(&member.node.log).unwrap_or_default());
+    let members = cluster.local.members.iter();
+    let logs = members.map(|member| std::fs::read(&member.log).unwrap_or_default());
     let logs = logs.collect::<Vec<_>>().concat();
     let logs = String::from_utf8_lossy(&logs);
-    let times = |(name, needs, source): &(&'static str, &[Fault], CountSource)| {
+    let times = |(name, needs, source): &(&'static str, &[FaultKind], CountSource)| {
         let times = match source {
             Metric(_) => {
-                let processes = members().flat_map(|member| &member.counters);
+                let processes = cluster.counters.values();
                 processes.filter_map(|counters| counters.get(name)).sum()
             }
             Log(text) => logs.matches(text).count() as u64,
@@ -82,7 +82,7 @@ pub(crate) fn count(cluster: &Cluster, progress: &Progress, operations: &[Operat
                 steps.filter(|(step, found)| shows(step, found)).count() as u64
             }
         };
-        let happened = |fault: &Fault| progress.faults.contains_key(fault.name());
+        let happened = |fault: &FaultKind| progress.faults.contains_key(fault.name());
         (times > 0 || needs.is_empty() || needs.iter().any(happened)).then_some((*name, times))
     };
     MECHANISMS.iter().filter_map(times).collect()

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use varve_client::{Client, ClientError};
 use varve_engine::disk::sim::Rng;
+use varve_harness::cluster::Fault;
 use varve_harness::process::Signal;
 use varve_types::ApiError;
 
 use crate::args::TortureArgs;
 use crate::cluster::Cluster;
-use crate::fault::Fault;
+use crate::fault_kind::FaultKind;
 use crate::record::RunRecord;
 use crate::tuning::{
     CHANGE_REQUEST_TIMEOUT, CHANGE_RETRY_BACKOFF, CHANGE_TIMEOUT, DISK_SPIKE, KILL_IN_SYNC_TIMEOUT,
@@ -24,7 +25,7 @@ pub(crate) struct Nemesis {
     is_verbose: bool,
     started: Instant,
     /// The kinds of faults to which the user has limited the run. Empty for all.
-    only: Vec<Fault>,
+    only: Vec<FaultKind>,
 }
 
 impl Nemesis {
@@ -46,28 +47,28 @@ impl Nemesis {
     ) -> Result<(), String> {
         self.started = Instant::now();
         self.pause(1500).await;
-        let is_wanted = |fault: &Fault| {
+        let is_wanted = |fault: &FaultKind| {
             is_available(*fault, cluster) && (self.only.is_empty() || self.only.contains(fault))
         };
         // Inject each kind once, then choose by weight.
-        let mut first = Fault::kinds();
+        let mut first = FaultKind::kinds();
         first.retain(is_wanted);
         if first.is_empty() {
             return Err("this machine allows none of the requested faults".to_owned());
         }
-        let mut weighted = Fault::weighted();
+        let mut weighted = FaultKind::weighted();
         weighted.retain(is_wanted);
-        let with_restarts = first.contains(&Fault::RollingRestart);
+        let with_restarts = first.contains(&FaultKind::RollingRestart);
         while self.started.elapsed() < duration {
             let fault = match (first.len(), weighted.len()) {
-                (0, 0) => Fault::RollingRestart,
-                (0, _) if with_restarts && self.rng.chance(4) => Fault::RollingRestart,
+                (0, 0) => FaultKind::RollingRestart,
+                (0, _) if with_restarts && self.rng.chance(4) => FaultKind::RollingRestart,
                 (0, count) => weighted[self.rng.below(count as u64) as usize],
                 (count, _) => first.swap_remove(self.rng.below(count as u64) as usize),
             };
             cluster.read_counters().await;
             let victim = self.victim(cluster).await;
-            let victim_name = cluster.members[victim].node.name.clone();
+            let victim_name = cluster.local.members[victim].name.clone();
             self.record.fault_is_near.notify_waiters();
             let mean_ms = [10, 40, 200][self.rng.below(3) as usize];
             self.pause(mean_ms).await;
@@ -97,90 +98,57 @@ impl Nemesis {
     async fn inflict(
         &mut self,
         cluster: &mut Cluster,
-        fault: Fault,
+        kind: FaultKind,
         victim: usize,
     ) -> Result<(), String> {
-        let all = 0..cluster.count();
-        let others: Vec<usize> = all.clone().filter(|other| *other != victim).collect();
-        let to_victim = others.iter().map(|other| (*other, victim));
-        let from_victim = others.iter().map(|other| (victim, *other));
-        match fault {
-            Fault::Kill => {
-                cluster.kill(victim).await;
-                self.pause(1500).await;
-                cluster.spawn(victim)
+        let all = Vec::from_iter(0..cluster.count());
+        let from_victim = cluster.local.links_from(victim);
+        let (fault, length) = match kind {
+            FaultKind::Kill => (Fault::Kill(vec![victim]), self.about(1500)),
+            FaultKind::KillAll => (Fault::Kill(all), self.about(300)),
+            FaultKind::Pause => (Fault::Pause(vec![victim]), self.about(2500)),
+            FaultKind::LinkDown => (Fault::InterfaceDown(victim), self.about(2500)),
+            FaultKind::OneWayDrops => {
+                let link = from_victim[self.rng.below(from_victim.len() as u64) as usize];
+                (Fault::Cut(vec![link]), self.about(2500))
             }
-            Fault::KillAll => {
-                for index in all.clone() {
-                    cluster.signal(index, Signal::KILL);
-                }
-                for index in all.clone() {
-                    cluster.kill(index).await;
-                }
-                self.pause(300).await;
-                all.into_iter().try_for_each(|index| cluster.spawn(index))
+            FaultKind::OnlyHears => (Fault::Cut(from_victim), self.about(2500)),
+            FaultKind::OnlySpeaks => {
+                let to_victim = from_victim.iter().map(|(_, other)| (*other, victim));
+                (Fault::Cut(to_victim.collect()), self.about(2500))
             }
-            Fault::LateWrite => {
-                let slow = cluster.slow_writes(victim)?;
-                self.pause(1500).await;
-                // Lift the throttle if the kill times out: a process cannot exit during a sync, and
-                // a large throttled sync would take minutes.
-                let killed = tokio::time::timeout(KILL_IN_SYNC_TIMEOUT, cluster.kill(victim));
-                if killed.await.is_err() {
-                    slow.lift().map_err(|error| error.to_string())?;
-                    cluster.wait_for_exit(victim).await?;
-                }
-                cluster.spawn(victim)
-            }
-            Fault::PowerLoss => self.lose_power(cluster, &[victim]).await,
-            Fault::PowerLossOfAll => self.lose_power(cluster, &all.collect::<Vec<_>>()).await,
-            Fault::Pause => {
-                cluster.signal(victim, Signal::STOP);
-                self.pause(2500).await;
-                cluster.signal(victim, Signal::CONT);
-                Ok(())
-            }
-            Fault::LinkDown => {
-                cluster.network.set_link(victim, false).await?;
-                self.pause(2500).await;
-                cluster.network.set_link(victim, true).await
-            }
-            Fault::OneWayDrops => {
-                let other = others[self.rng.below(others.len() as u64) as usize];
-                self.cut(cluster, vec![(victim, other)]).await
-            }
-            Fault::OnlyHears => self.cut(cluster, from_victim.collect()).await,
-            Fault::OnlySpeaks => self.cut(cluster, to_victim.collect()).await,
-            Fault::CutOff => {
-                self.cut(cluster, from_victim.chain(to_victim).collect())
-                    .await
-            }
-            Fault::DiskFull => {
-                cluster.disks[victim].fill()?;
-                self.pause(3000).await;
-                cluster.disks[victim].empty()
-            }
-            Fault::DiskHangs => {
-                cluster.disks[victim].freeze().await?;
-                tokio::time::sleep(MIN_DISK_HANG).await;
-                self.pause(2000).await;
-                cluster.disks[victim].thaw().await
-            }
-            Fault::DiskSpike => {
-                cluster.disks[victim].freeze().await?;
-                tokio::time::sleep(DISK_SPIKE).await;
-                cluster.disks[victim].thaw().await
-            }
-            Fault::RollingRestart => {
-                for index in all {
-                    restart(cluster, index).await?;
-                    cluster.wait_ready().await?;
-                }
-                Ok(())
-            }
-            Fault::MoveLeader => self.move_leader(cluster).await,
-            Fault::ReplaceMember => self.replace(cluster, victim).await,
+            FaultKind::CutOff => (cluster.local.isolation(victim), self.about(2500)),
+            FaultKind::DiskFull => (Fault::FullDisk(victim), self.about(3000)),
+            FaultKind::DiskHangs => (Fault::FrozenDisk(victim), MIN_DISK_HANG + self.about(2000)),
+            FaultKind::DiskSpike => (Fault::FrozenDisk(victim), DISK_SPIKE),
+            FaultKind::LateWrite => return self.kill_during_write(cluster, victim).await,
+            FaultKind::PowerLoss => return self.lose_power(cluster, &[victim]).await,
+            FaultKind::PowerLossOfAll => return self.lose_power(cluster, &all).await,
+            FaultKind::RollingRestart => return restart_all(cluster).await,
+            FaultKind::MoveLeader => return self.move_leader(cluster).await,
+            FaultKind::ReplaceMember => return self.replace(cluster, victim).await,
+        };
+        let held = cluster.local.hold(fault, length).await;
+        held.map_err(|error| error.to_string())
+    }
+
+    /// Kills a member whose writes are throttled, and starts it again at once.
+    async fn kill_during_write(
+        &mut self,
+        cluster: &mut Cluster,
+        victim: usize,
+    ) -> Result<(), String> {
+        let slow = cluster.slow_writes(victim)?;
+        self.pause(1500).await;
+        cluster.signal(victim, Signal::KILL);
+        // Lift the throttle if the kill times out: a process cannot exit during a sync, and a large
+        // throttled sync would take minutes.
+        let exited = cluster.local.members[victim].wait_for_exit(KILL_IN_SYNC_TIMEOUT);
+        if exited.await.is_err() {
+            slow.lift().map_err(|error| error.to_string())?;
+            cluster.wait_for_exit(victim).await?;
         }
+        cluster.restart(victim)
     }
 
     /// Cuts the power of these members, sometimes again while they recover.
@@ -201,24 +169,15 @@ impl Nemesis {
                 lost.bytes, lost.names
             ));
             self.pause(300).await;
-            members.iter().try_for_each(|index| cluster.spawn(*index))?;
+            members
+                .iter()
+                .try_for_each(|index| cluster.restart(*index))?;
             if !self.rng.chance(25) {
                 return Ok(());
             }
             self.pause(400).await;
             self.say("power loss again");
         }
-    }
-
-    async fn cut(&mut self, cluster: &Cluster, links: Vec<(usize, usize)>) -> Result<(), String> {
-        for (from, to) in &links {
-            cluster.network.set_cut(*from, *to, true).await?;
-        }
-        self.pause(2500).await;
-        for (from, to) in &links {
-            cluster.network.set_cut(*from, *to, false).await?;
-        }
-        Ok(())
     }
 
     /// Asks the leader to hand over to another member. The cluster may refuse.
@@ -229,12 +188,11 @@ impl Nemesis {
         let count = cluster.count();
         let to = (leader + 1 + self.rng.below(count as u64 - 1) as usize) % count;
         let client = cluster.client(leader, MOVE_LEADER_TIMEOUT);
-        let endpoint = |index: usize| cluster.members[index].place.client.clone();
-        let Ok(status) = client.status(&endpoint(to)).await else {
+        let Ok(status) = client.status(&cluster.endpoint(to)).await else {
             return Ok(());
         };
         let moved = client
-            .move_leader(&endpoint(leader), status.header.member_id)
+            .move_leader(&cluster.endpoint(leader), status.header.member_id)
             .await;
         if let Err(error) = moved {
             self.say(&format!("leadership stays: {error}"));
@@ -246,7 +204,7 @@ impl Nemesis {
     async fn replace(&mut self, cluster: &mut Cluster, victim: usize) -> Result<(), String> {
         let other = (victim + 1) % cluster.count();
         let client = cluster.client(other, CHANGE_REQUEST_TIMEOUT);
-        let url = format!("http://{}", cluster.members[victim].place.advertised_peer);
+        let url = cluster.local.members[victim].addresses.peer_url();
         let deadline = Instant::now() + CHANGE_TIMEOUT;
 
         // Each step lists the members first, because a membership change may have taken effect
@@ -263,7 +221,7 @@ impl Nemesis {
             Some(0) | None => {}
             Some(code) => return Err(format!("the removed member exited with code {code}")),
         }
-        std::fs::remove_dir_all(&cluster.members[victim].data_dir)
+        std::fs::remove_dir_all(&cluster.local.members[victim].data_dir)
             .map_err(|error| error.to_string())?;
         loop {
             match find_member(&client, &url).await {
@@ -276,9 +234,9 @@ impl Nemesis {
             }
             wait_a_little(deadline, "the member is not added again").await?;
         }
-        let initial_cluster = initial_cluster(&client, &cluster.members[victim].node.name).await;
+        let initial_cluster = initial_cluster(&client, &cluster.local.members[victim].name).await;
         let initial_cluster = initial_cluster.map_err(|error| error.to_string())?;
-        cluster.spawn_joining(victim, initial_cluster)?;
+        cluster.launch(victim, Some(&initial_cluster))?;
         loop {
             match find_member(&client, &url).await {
                 Ok(Some(member)) if !member.is_learner => return Ok(()),
@@ -300,10 +258,13 @@ impl Nemesis {
         }
     }
 
-    /// Sleeps between half and one and a half times `mean_ms`.
+    /// Returns a time between half and one and a half times `mean_ms`.
+    fn about(&mut self, mean_ms: u64) -> Duration {
+        Duration::from_millis(mean_ms / 2 + self.rng.below(mean_ms))
+    }
+
     async fn pause(&mut self, mean_ms: u64) {
-        let time = mean_ms / 2 + self.rng.below(mean_ms);
-        tokio::time::sleep(Duration::from_millis(time)).await;
+        tokio::time::sleep(self.about(mean_ms)).await;
     }
 
     fn say(&self, what: &str) {
@@ -337,25 +298,35 @@ async fn initial_cluster(client: &Client, new_name: &str) -> Result<String, Clie
     Ok(entries.collect::<Vec<_>>().join(","))
 }
 
+async fn restart_all(cluster: &mut Cluster) -> Result<(), String> {
+    for index in 0..cluster.count() {
+        restart(cluster, index).await?;
+        cluster.wait_ready().await?;
+    }
+    Ok(())
+}
+
 /// Stops a member with SIGTERM and starts it again.
 async fn restart(cluster: &mut Cluster, index: usize) -> Result<(), String> {
     cluster.signal(index, Signal::TERM);
     match cluster.wait_for_exit(index).await? {
-        Some(0) => cluster.spawn(index),
+        Some(0) => cluster.restart(index),
         code => Err(format!(
             "{} exited with {code:?} after SIGTERM",
-            cluster.members[index].node.name
+            cluster.local.members[index].name
         )),
     }
 }
 
 /// Returns whether this machine allows a fault.
-fn is_available(fault: Fault, cluster: &Cluster) -> bool {
+fn is_available(fault: FaultKind, cluster: &Cluster) -> bool {
     match fault {
-        Fault::PowerLoss | Fault::PowerLossOfAll => cluster.can_lose_power(),
-        Fault::LateWrite => cluster.can_write_late(),
-        Fault::DiskFull | Fault::DiskHangs | Fault::DiskSpike => !cluster.disks.is_empty(),
-        Fault::LinkDown => cluster.network.has_interfaces(),
+        FaultKind::PowerLoss | FaultKind::PowerLossOfAll => cluster.can_lose_power(),
+        FaultKind::LateWrite => cluster.can_write_late(),
+        FaultKind::DiskFull | FaultKind::DiskHangs | FaultKind::DiskSpike => {
+            cluster.has_small_disks()
+        }
+        FaultKind::LinkDown => cluster.local.network.has_interfaces(),
         _ => true,
     }
 }

@@ -88,7 +88,7 @@ impl RunReport {
             seconds: args.duration.as_secs_f64(),
             members: cluster.count(),
             clients: args.clients,
-            network: cluster.network.describe(),
+            network: cluster.local.network.describe(),
             not_available: cluster.unavailable.clone(),
             faults: faults.collect(),
             power_losses: progress.power_losses,

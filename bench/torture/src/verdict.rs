@@ -80,8 +80,8 @@ async fn agreed_revision(cluster: &Cluster) -> Result<i64, String> {
     let client = cluster.client(0, HASH_REQUEST_TIMEOUT);
     loop {
         let mut states = Vec::new();
-        for member in &cluster.members {
-            let answer = client.hash_kv(&member.place.client, 0).await;
+        for member in &cluster.local.members {
+            let answer = client.hash_kv(&member.addresses.endpoint(), 0).await;
             states.push(answer.map(|answer| (answer.body.hash_revision, answer.body.hash)));
         }
         if let Some(Ok(first)) = states.first()
@@ -104,9 +104,9 @@ async fn check_contents(
     expected: &[(Vec<u8>, Version)],
     last: i64,
 ) -> Result<(), String> {
-    for member in &cluster.members {
-        let name = &member.node.name;
-        let client = varve_client::Client::new(&[&member.place.client], Default::default());
+    for member in &cluster.local.members {
+        let name = &member.name;
+        let client = varve_client::Client::new(&[&member.addresses.endpoint()], Default::default());
         let client = client.map_err(|error| format!("{name}: {error}"))?;
         let request = varve_types::RangeRequest {
             serializable: true,

@@ -103,6 +103,11 @@ impl DiskControl {
         *self.sync_time.lock() = Some(time);
     }
 
+    /// Gives later syncs the sync time of the profile again.
+    pub(crate) fn reset_sync_time(&self) {
+        *self.sync_time.lock() = None;
+    }
+
     /// Returns the bytes, operations and syncs that the disk has counted so far.
     #[cfg(test)]
     fn charges(&self) -> Charges {
@@ -222,9 +227,8 @@ impl DiskModel {
                 return;
             }
             let arrived = Instant::now();
-            if let Some(time) = *control.sync_time.lock() {
-                volume.set_sync_time(time);
-            }
+            let sync_time = *control.sync_time.lock();
+            volume.set_sync_time(sync_time.unwrap_or(self.conditions.profile.sync_time));
             if events.contains(PollFlags::IN)
                 && let Some(call) = listener.receive()
             {

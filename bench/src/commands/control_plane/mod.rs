@@ -12,6 +12,7 @@ use serde_json::json;
 use tokio::time::{sleep, sleep_until};
 use varve_harness::duration::parse_duration;
 use varve_harness::interrupt::unless_interrupted;
+use varve_harness::process::Signal;
 use varve_harness::{Error, Result};
 
 use self::load::{ApiServers, ClusterSize};
@@ -241,9 +242,9 @@ async fn restart_follower(
 ) -> std::result::Result<(), String> {
     let status = Admin::once(TargetKind::Etcd, &cluster.endpoints()[1], Chore::Status).await;
     let index = 1 + usize::from(status.map_err(|it| it.to_string())?.leads);
-    cluster.signal_kill(index);
+    cluster.local.members[index].signal(Signal::KILL);
     sleep(pause).await;
-    cluster.restart(index).map_err(|it| it.to_string())
+    cluster.local.restart(index).map_err(|it| it.to_string())
 }
 
 fn print(trials: &[Trial]) {

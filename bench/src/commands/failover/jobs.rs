@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use futures_util::FutureExt;
 use tokio::time::sleep;
+use varve_harness::cluster::{Fault, both_ways};
 use varve_harness::{Error, Result};
 
 use super::outcome::{FailoverJob, FailoverOutcome, LeaderLoss};
@@ -57,12 +58,13 @@ async fn lose_leader(mut trial: FailoverTrial, outcome: &mut FailoverOutcome) ->
     let watching = trial.client(&MEMBERS).await?;
     let script = async {
         trial.await_fault_time().await?;
+        let fault = match outcome.job {
+            FailoverJob::Kill => Fault::Kill(vec![trial.leader]),
+            FailoverJob::Pause => Fault::Pause(vec![trial.leader]),
+            _ => trial.cluster.local.isolation(trial.leader),
+        };
         let lost = Instant::now();
-        match outcome.job {
-            FailoverJob::Kill => trial.cluster.signal_kill(trial.leader),
-            FailoverJob::Pause => trial.cluster.pause(trial.leader),
-            _ => trial.isolate(trial.leader),
-        }
+        trial.inject(fault).await?;
         if outcome.job == FailoverJob::Kill {
             sleep(MIN_LOAD_AFTER_KILL).await;
         }
@@ -83,12 +85,13 @@ async fn lose_leader(mut trial: FailoverTrial, outcome: &mut FailoverOutcome) ->
     trial.finish(&followers, &traffic, outcome).await
 }
 
-async fn slow_disk(trial: FailoverTrial, outcome: &mut FailoverOutcome) -> Result<()> {
+async fn slow_disk(mut trial: FailoverTrial, outcome: &mut FailoverOutcome) -> Result<()> {
     let traffic = Traffic::default();
     let client = trial.client(&MEMBERS).await?;
     let script = async {
         trial.await_fault_time().await?;
-        trial.cluster.set_sync_time(trial.leader, SLOW_SYNC_TIME);
+        let fault = Fault::SlowSyncs(vec![trial.leader], SLOW_SYNC_TIME);
+        trial.inject(fault).await?;
         let moved = trial.await_new_leader().await;
         if moved.is_some() {
             sleep(LOAD_AFTER_ELECTION + SLOW_DISK_SPAN).await;
@@ -105,7 +108,7 @@ async fn slow_disk(trial: FailoverTrial, outcome: &mut FailoverOutcome) -> Resul
     trial.finish(&MEMBERS, &traffic, outcome).await
 }
 
-async fn cut_link(trial: FailoverTrial, outcome: &mut FailoverOutcome) -> Result<()> {
+async fn cut_link(mut trial: FailoverTrial, outcome: &mut FailoverOutcome) -> Result<()> {
     let traffic = Traffic::default();
     let [cut_off, other] = trial.followers;
     let client = trial.client(&[cut_off]).await?;
@@ -116,9 +119,8 @@ async fn cut_link(trial: FailoverTrial, outcome: &mut FailoverOutcome) -> Result
     let script = async {
         trial.await_fault_time().await?;
         let cut = Instant::now();
-        trial.cluster.set_cut(trial.leader, cut_off, true);
-        sleep(CUT_TIME).await;
-        trial.cluster.set_cut(trial.leader, cut_off, false);
+        let fault = Fault::Cut(both_ways(&[(trial.leader, cut_off)]));
+        trial.cluster.local.hold(fault, CUT_TIME).await?;
         Ok::<_, Error>(cut..Instant::now())
     };
     let load = async {
@@ -145,7 +147,7 @@ async fn cut_link(trial: FailoverTrial, outcome: &mut FailoverOutcome) -> Result
     trial.finish(&MEMBERS, &traffic, outcome).await
 }
 
-async fn isolate_follower(trial: FailoverTrial, outcome: &mut FailoverOutcome) -> Result<()> {
+async fn isolate_follower(mut trial: FailoverTrial, outcome: &mut FailoverOutcome) -> Result<()> {
     let traffic = Traffic::default();
     let [isolated, other] = trial.followers;
     let mut client = trial.client(&MEMBERS).await?;
@@ -153,7 +155,8 @@ async fn isolate_follower(trial: FailoverTrial, outcome: &mut FailoverOutcome) -
     let script = async {
         trial.await_fault_time().await?;
         let cut = Instant::now();
-        trial.isolate(isolated);
+        let fault = trial.cluster.local.isolation(isolated);
+        trial.inject(fault).await?;
         sleep(ISOLATION_TIME).await;
         Ok::<_, Error>(cut..Instant::now())
     };

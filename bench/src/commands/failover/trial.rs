@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
+use varve_harness::cluster::Fault;
 use varve_harness::{Error, Result};
 
 use super::outcome::{FailoverJob, FailoverOutcome};
@@ -86,11 +87,8 @@ impl FailoverTrial {
         found.map(|_| started.elapsed())
     }
 
-    /// Cuts the links between a member and all others.
-    pub(super) fn isolate(&self, member: usize) {
-        for other in MEMBERS.into_iter().filter(|other| *other != member) {
-            self.cluster.set_cut(member, other, true);
-        }
+    pub(super) async fn inject(&mut self, fault: Fault) -> Result<()> {
+        self.cluster.local.inject(&fault).await
     }
 
     /// Reads all writes back from `members`, records the result in `outcome`, and stops the
@@ -113,9 +111,7 @@ impl FailoverTrial {
         outcome.acknowledged += traffic.acknowledged.borrow().len();
         outcome.problems.extend(traffic.problems.take());
         // Use SIGKILL: after SIGTERM, a leader would wait to hand over to a member that is gone.
-        for member in MEMBERS {
-            self.cluster.signal_kill(member);
-        }
+        self.cluster.local.kill_all();
         Ok(())
     }
 }

@@ -344,7 +344,7 @@ impl JobSite<'_> {
         }
         command.arg(&file);
         let started = Instant::now();
-        let status = ended(&mut start_logged(command, &log)?, self.args.patience).await;
+        let status = ended(&mut start_logged(&mut command, &log)?, self.args.patience).await;
         let mut done = Done::since(started, status.is_some());
         if status.is_some_and(|status| !status.success()) {
             return Err(Error::failed("snapshot save", log_tail(&log)));

@@ -100,7 +100,7 @@ async fn change_leader(trial: &mut LeaseTrial<'_>) -> Result<()> {
     trial.note(label, "transfer_seconds", renew_one(trial, started).await?);
     let (leader, _) = find_leader(trial).await?;
     let started = Instant::now();
-    trial.cluster.kill(leader);
+    trial.cluster.local.members[leader].kill();
     let label = "new leader serves after a crash, s";
     trial.note(label, "crash_seconds", renew_one(trial, started).await?);
     Ok(())

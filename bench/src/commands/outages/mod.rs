@@ -1,10 +1,11 @@
 //! The command `outages`: counts the harm that faults of networks and members do to real clients.
 //!
-//! [`schedule`] plans the faults, and [`nemesis`] injects them. The clients share a [`scene`]:
-//! [`bystanders`] are processes of `etcdctl`, whose [`events`] are checked, and [`holders`],
-//! [`http_locks`], [`patient`], [`probes`] and [`writers`] make their own calls. All report to a [`journal`],
-//! which makes the table.
+//! [`schedule`] plans the faults, and [`nemesis`] injects them, some with [`ballast`]. The clients
+//! share a [`scene`]: [`bystanders`] are processes of `etcdctl`, whose [`events`] are checked, and
+//! [`holders`], [`http_locks`], [`patient`], [`probes`] and [`writers`] make their own calls. All
+//! report to a [`journal`], which makes the table.
 
+mod ballast;
 mod bystanders;
 mod events;
 mod holders;
@@ -181,9 +182,7 @@ async fn endure(
     writer.end_pause(scene);
     let ended = ended.and_then(|()| cluster.check_alive());
     // Kill the members: after SIGTERM, a leader would wait to hand over to a member that is gone.
-    MEMBERS
-        .into_iter()
-        .for_each(|member| cluster.signal_kill(member));
+    cluster.local.kill_all();
     ended
 }
 

@@ -1,18 +1,18 @@
 //! The state that the faults and the clients of one run share, and the calls that several of them make.
 
 use std::cell::{Cell, RefCell};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message;
 use tokio::time::sleep;
 use varve_etcd_api::{CompactionRequest, PutResponse, RangeResponse, ResponseHeader};
-use varve_harness::Result;
+use varve_harness::{Error, Result};
 
 use super::journal::Journal;
 use crate::drivers::balancer::{Balancer, Repeats};
 use crate::drivers::etcd::{self, COMPACT, PUT, RANGE, framed};
-use crate::tuning::{OUTAGE_CHORE_TIMEOUT, OUTAGE_POLL_INTERVAL};
+use crate::tuning::{HEALTH_TIMEOUT, OUTAGE_CHORE_TIMEOUT, OUTAGE_POLL_INTERVAL};
 
 pub(super) const MEMBERS: [usize; 3] = [0, 1, 2];
 
@@ -101,6 +101,24 @@ pub(super) async fn put(
     let request = etcd::put_request(key.as_bytes(), value);
     let answer: PutResponse = ask(client, deadline, PUT, request).await?;
     Ok(revision_of(answer.header))
+}
+
+/// Repeats `attempt` until it succeeds. Fails with the last error after the time in which a cluster
+/// should have recovered.
+pub(super) async fn retry<T>(subject: &str, attempt: impl AsyncFn() -> Reply<T>) -> Result<T> {
+    let started = Instant::now();
+    loop {
+        match attempt().await {
+            Ok(answer) => return Ok(answer),
+            Err(error) if started.elapsed() > HEALTH_TIMEOUT => {
+                return Err(Error::failed(
+                    subject,
+                    format!("fails for {HEALTH_TIMEOUT:?}: {error}"),
+                ));
+            }
+            Err(_) => sleep(OUTAGE_POLL_INTERVAL).await,
+        }
+    }
 }
 
 pub(super) fn revision_of(header: Option<ResponseHeader>) -> i64 {

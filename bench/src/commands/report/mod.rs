@@ -407,7 +407,7 @@ async fn measure(
     let mut command = child::this_program()?;
     command.args(&step.arguments);
     command.arg("--json").arg(&file).arg("--dir").arg(folder);
-    let mut child = start_logged(command, &log)?;
+    let mut child = start_logged(&mut command, &log)?;
     let status = tokio::select! {
         biased;
         () = interrupt => {

@@ -42,7 +42,7 @@ impl Backup {
             command.arg(format!("--{flag}={}ms", time.as_millis()));
         }
         Ok(Self {
-            _process: NodeProcess(start_logged(command, &folder.join("backup.log"))?),
+            _process: NodeProcess(start_logged(&mut command, &folder.join("backup.log"))?),
             directory,
             metrics_file,
         })

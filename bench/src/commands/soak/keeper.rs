@@ -133,7 +133,7 @@ impl<'a> Keeper<'a> {
     }
 
     fn data_dir(&self, member: usize) -> PathBuf {
-        self.cluster.path().join(name(member))
+        self.cluster.local.members[member].data_dir.clone()
     }
 
     fn fault(&mut self, subject: &str, what: &str) {
@@ -154,7 +154,8 @@ impl<'a> Keeper<'a> {
         let end = self.clock.now() + time;
         while self.clock.now() < end {
             for (member, readings) in self.readings.iter_mut().enumerate() {
-                let threads = noise::process_stat(self.cluster.pid(member), noise::THREADS);
+                let pid = self.cluster.local.members[member].pid().unwrap_or(0);
+                let threads = noise::process_stat(pid, noise::THREADS);
                 readings.most_threads = readings.most_threads.max(threads as usize);
             }
             sleep(SOAK_POLL_INTERVAL).await;
@@ -162,7 +163,7 @@ impl<'a> Keeper<'a> {
     }
 
     fn measure_process(&mut self, member: usize) {
-        let pid = self.cluster.pid(member);
+        let pid = self.cluster.local.members[member].pid().unwrap_or(0);
         let before = self.readings[member];
         let now = Readings {
             cpu_nanos: noise::process_stat(pid, noise::BUSY_TICKS) * noise::NANOS_PER_TICK,
@@ -296,7 +297,7 @@ impl<'a> Keeper<'a> {
         let member = turn % self.readings.len();
         self.findings.restarts += 1;
         if turn.is_multiple_of(2) {
-            self.cluster.kill(member);
+            self.cluster.local.members[member].kill();
         } else {
             self.cluster.stop(member).await;
         }
@@ -312,7 +313,7 @@ impl<'a> Keeper<'a> {
     /// Starts a member, and measures the real time until it serves a linearizable read.
     async fn start(&mut self, member: usize) -> Result<()> {
         let started = Instant::now();
-        self.cluster.restart(member)?;
+        self.cluster.local.restart(member)?;
         let endpoint = &self.cluster.endpoints()[member];
         while !matches!(
             http::get(endpoint, "/readyz/linearizable_read").await,
@@ -321,7 +322,9 @@ impl<'a> Keeper<'a> {
             // The accelerated clock shrinks the startup timeouts to a few real milliseconds, so a
             // member that exits early is started again.
             match self.cluster.check_alive() {
-                Err(_) if started.elapsed() < SOAK_TRUE_SLACK => self.cluster.revive(member)?,
+                Err(_) if started.elapsed() < SOAK_TRUE_SLACK => {
+                    self.cluster.local.revive(member)?
+                }
                 alive => alive?,
             }
             if started.elapsed() > RECOVERY_TIMEOUT {

@@ -2,7 +2,7 @@
 
 /// A kind of fault. Its victim is one member unless the name says otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum FaultKind {
     Kill,
     KillAll,
     LateWrite,
@@ -22,7 +22,7 @@ pub(crate) enum Fault {
     ReplaceMember,
 }
 
-impl Fault {
+impl FaultKind {
     /// Every kind of fault, with its name and its weight in the random choice. A rolling restart takes long,
     /// so it is picked separately and less often.
     const KINDS: [(Self, &'static str, usize); 17] = [
@@ -69,8 +69,8 @@ impl Fault {
 }
 
 /// Returns the kind with this name. Fails with a list of all names.
-pub(crate) fn parse_fault(name: &str) -> Result<Fault, String> {
-    let names = Fault::KINDS.map(|(_, name, _)| name).join(", ");
-    let found = Fault::kinds().into_iter().find(|it| it.name() == name);
+pub(crate) fn parse_fault(name: &str) -> Result<FaultKind, String> {
+    let names = FaultKind::KINDS.map(|(_, name, _)| name).join(", ");
+    let found = FaultKind::kinds().into_iter().find(|it| it.name() == name);
     found.ok_or(format!("the kinds are: {names}"))
 }

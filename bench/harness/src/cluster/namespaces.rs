@@ -1,18 +1,19 @@
 //! A network namespace for each member, connected by a bridge. Needs root.
 
-use super::Addresses;
-use varve_harness::shell;
+use std::net::Ipv4Addr;
+
+use crate::shell;
 
 /// Priority of the routing rules that drop packets. They come before the rule for local delivery.
 const DROP_PRIORITY: u32 = 50;
 const LOCAL_PRIORITY: u32 = 100;
 
 /// The namespaces, their links, and the bridge. Removed when dropped.
-pub(crate) struct Namespaces {
+pub(super) struct Namespaces {
     /// The prefix of the names of all namespaces and network interfaces.
     prefix: String,
     /// The first three octets of every IP address.
-    subnet: String,
+    subnet: [u8; 3],
     count: usize,
 }
 
@@ -22,7 +23,7 @@ impl Namespaces {
         let namespaces = Self {
             prefix: format!("vt{id}"),
             // Few machines use this address range.
-            subnet: format!("10.{}.{}", 200 + id / 250 % 50, id % 250),
+            subnet: [10, 200 + (id / 250 % 50) as u8, (id % 250) as u8],
             count,
         };
         // If the setup fails halfway, `Drop` removes the parts that were created.
@@ -64,8 +65,8 @@ impl Namespaces {
     }
 
     /// Returns the address at which all members reach this process.
-    pub(super) fn bridge_address(&self) -> String {
-        format!("{}.254", self.subnet)
+    pub(super) fn bridge_address(&self) -> Ipv4Addr {
+        self.host(254)
     }
 
     fn namespace(&self, member: usize) -> String {
@@ -76,22 +77,19 @@ impl Namespaces {
         format!("{}v{}", self.prefix, member + 1)
     }
 
-    fn address(&self, member: usize) -> String {
-        format!("{}.{}", self.subnet, member + 1)
+    pub(super) fn address(&self, member: usize) -> Ipv4Addr {
+        self.host(member as u8 + 1)
     }
 
-    pub(super) fn places(&self) -> Vec<Addresses> {
-        let place = |member| {
-            let address = self.address(member);
-            let name = self.namespace(member);
-            Addresses {
-                client: format!("{address}:2379"),
-                peer: format!("{address}:2380"),
-                advertised_peer: format!("{address}:2380"),
-                prefix: ["ip", "netns", "exec", &name].map(str::to_owned).to_vec(),
-            }
-        };
-        (0..self.count).map(place).collect()
+    fn host(&self, number: u8) -> Ipv4Addr {
+        let [first, second, third] = self.subnet;
+        Ipv4Addr::new(first, second, third, number)
+    }
+
+    /// Returns the words that start a program in a member's namespace.
+    pub(super) fn wrapper(&self, member: usize) -> Vec<String> {
+        let words = ["ip", "netns", "exec", &self.namespace(member)];
+        words.map(str::to_owned).to_vec()
     }
 
     /// Adds or deletes the rule with which `to` drops the packets of `from`.
