@@ -4,9 +4,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
+use varve_harness::speed_verdict::Better;
 
 use crate::Result;
-use crate::verdict::{Better, Figure};
+use crate::verdict::Figure;
 
 /// Times below this many milliseconds count as equal.
 const TIE_MS: f64 = 1.0;

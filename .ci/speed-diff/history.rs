@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use varve_client::{Client, ClientConfig};
 use varve_harness::cluster::LocalCluster;
+use varve_harness::speed_verdict::Better;
 use varve_protocol::WatchRequest;
 use varve_types::{KeyRange, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
 use crate::Result;
-use crate::verdict::{Better, Figure};
+use crate::verdict::Figure;
 
 const KEYS: usize = 20_000;
 /// Each watch has one of the keys.

@@ -3,6 +3,11 @@
 //! The builds run in pairs, and take turns at going first, so that a change of the machine's speed
 //! cancels out. A figure's loss is the median over the pairs of a series. A loss counts only if a
 //! second series repeats it, because one of thirty figures is often off by chance.
+//!
+//! The interval of `compare-builds` would not do here: with so few pairs, one disturbed run widens it
+//! enough to hide any loss.
+
+use varve_harness::speed_verdict::{Better, SpeedVerdict, order_in_pair};
 
 use crate::Result;
 
@@ -10,12 +15,6 @@ use crate::Result;
 const TOLERANCE: f64 = 0.1;
 /// The pairs of runs of the first series, and of the one that checks a loss. Both are odd.
 const PAIRS: [usize; 2] = [3, 5];
-
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Better {
-    Higher,
-    Lower,
-}
 
 /// One result of a run.
 pub(crate) struct Figure {
@@ -62,7 +61,7 @@ pub(crate) fn compare(mut run: impl FnMut(usize) -> Result<Vec<Figure>>) -> Resu
 fn series(pairs: usize, run: &mut impl FnMut(usize) -> Result<Vec<Figure>>) -> Result<Vec<Change>> {
     let mut runs = [Vec::new(), Vec::new()];
     for pair in 0..pairs {
-        for build in [pair % 2, 1 - pair % 2] {
+        for build in order_in_pair(pair) {
             runs[build].push(run(build)?);
         }
     }
@@ -70,16 +69,13 @@ fn series(pairs: usize, run: &mut impl FnMut(usize) -> Result<Vec<Figure>>) -> R
     let change = |(at, figure): (usize, &Figure)| {
         let ratios = std::iter::zip(old, new).map(|(old, new)| new[at].value / old[at].value);
         let ratio = median(ratios);
-        let is_tolerated = match figure.better {
-            Better::Higher => ratio >= 1.0 - TOLERANCE,
-            Better::Lower => ratio <= 1.0 + TOLERANCE,
-        };
+        let verdict = SpeedVerdict::of(ratio..=ratio, figure.better, TOLERANCE);
         Change {
             name: figure.name.clone(),
             old: median(old.iter().map(|run| run[at].value)),
             new: median(new.iter().map(|run| run[at].value)),
             ratio,
-            is_loss: !is_tolerated,
+            is_loss: verdict == SpeedVerdict::Worse,
         }
     };
     Ok(old[0].iter().enumerate().map(change).collect())

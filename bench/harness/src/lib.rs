@@ -10,6 +10,7 @@
 //!   simulate them, and [`conditions`] describes them in results.
 //! - [`small_disk`] gives a node a disk that can run full.
 //! - [`machine`] describes the hardware and the commit behind a result.
+//! - [`speed_verdict`] decides whether a new build is better or worse.
 //! - [`files`] makes temporary folders and writes results as JSON.
 //! - [`warnings`] keeps the warnings that the results must repeat.
 //! - [`interrupt`] ends a run at Ctrl-C.
@@ -34,6 +35,7 @@ pub mod proxy;
 mod shell;
 pub mod slow_disk;
 pub mod small_disk;
+pub mod speed_verdict;
 mod tuning;
 mod wait;
 pub mod warnings;

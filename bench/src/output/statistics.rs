@@ -1,6 +1,7 @@
 //! The median of a series with its interval, and the ratio of two series of paired observations.
 
 use serde::Serialize;
+use varve_harness::speed_verdict::{Better, SpeedVerdict};
 
 /// Two-sided 99.9 % quantiles of Student's t distribution for 1, 2, 3... degrees of freedom. A
 /// result table has about ten confidence intervals, so all of them contain the true value 99 % of
@@ -60,15 +61,6 @@ pub(crate) struct Ratio {
     pub(crate) outlier: Option<usize>,
 }
 
-/// The conclusion from a [`Ratio`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RatioVerdict {
-    Higher,
-    Lower,
-    /// The data show no difference, or one of less than 1 %.
-    Same,
-}
-
 impl Ratio {
     /// Estimates the ratio from pairs that were measured at about the same time, so that a slowdown
     /// of the machine cancels out. It averages logarithms, so that ratios of 2 and 1/2 weigh the
@@ -105,14 +97,8 @@ impl Ratio {
         }
     }
 
-    pub(crate) fn verdict(&self) -> RatioVerdict {
-        if self.low > 1.0 + SMALLEST {
-            RatioVerdict::Higher
-        } else if self.high < 1.0 - SMALLEST {
-            RatioVerdict::Lower
-        } else {
-            RatioVerdict::Same
-        }
+    pub(crate) fn verdict(&self, better: Better) -> SpeedVerdict {
+        SpeedVerdict::of(self.low..=self.high, better, SMALLEST)
     }
 }
 
@@ -204,11 +190,13 @@ mod tests {
         let mut count = |ratio, verdict| {
             let trials = (0..1000)
                 .map(|_| Ratio::of(&pairs(&mut random, 20, ratio, 0.015), Confidence::Strict));
-            trials.filter(|change| change.verdict() == verdict).count()
+            trials
+                .filter(|change| change.verdict(Better::Higher) == verdict)
+                .count()
         };
-        assert!(count(1.0, RatioVerdict::Same) > 990);
-        assert!(count(0.95, RatioVerdict::Lower) > 850);
-        assert!(count(1.08, RatioVerdict::Higher) > 990);
+        assert!(count(1.0, SpeedVerdict::Same) > 990);
+        assert!(count(0.95, SpeedVerdict::Worse) > 850);
+        assert!(count(1.08, SpeedVerdict::Better) > 990);
     }
 
     #[test]

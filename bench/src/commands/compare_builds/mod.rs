@@ -13,11 +13,12 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 use varve_harness::interrupt::unless_interrupted;
+use varve_harness::speed_verdict::{Better, SpeedVerdict, order_in_pair};
 use varve_harness::{Error, Result};
 
 use crate::drivers::system::{Program, TargetKind};
 use crate::output::results::OutputArgs;
-use crate::output::statistics::{Confidence, Ratio, RatioVerdict};
+use crate::output::statistics::{Confidence, Ratio};
 use crate::output::table::Table;
 use crate::plot::{Axis, Estimate, Plot};
 use crate::runs::cluster::SpawnArgs;
@@ -54,8 +55,13 @@ pub(crate) struct BuildsArgs {
     pub(crate) output: OutputArgs,
 }
 
-/// The names of the metrics on which two builds are compared. Higher is better only for the first.
-const QUANTITIES: [&str; 4] = ["ops/s", "CPU/op", "p50", "p99"];
+/// The metrics on which two builds are compared.
+const QUANTITIES: [(&str, Better); 4] = [
+    ("ops/s", Better::Higher),
+    ("CPU/op", Better::Lower),
+    ("p50", Better::Lower),
+    ("p99", Better::Lower),
+];
 
 /// For each operation, the [`QUANTITIES`] of the old and of the new build.
 type Round = Vec<[[f64; 4]; 2]>;
@@ -103,9 +109,7 @@ async fn measure(
     for op in &args.op {
         let mut loads = [(Counts::new(), 0), (Counts::new(), 0)];
         for slice in 0..slices(args.shape.duration) {
-            // The order old, new, new, old cancels out a steady drift of the machine's speed.
-            let first = (slice + round) as usize % 2;
-            for index in [first, 1 - first] {
+            for index in order_in_pair((slice + round) as usize) {
                 let (session, cluster) = &mut sides[index];
                 let (counts, cpu) = &mut loads[index];
                 let before = cluster.cpu_nanos();
@@ -141,7 +145,7 @@ fn publish(runner: &mut Runner, ops: &[OpMix], rounds: &[Round]) -> Result<()> {
     let caption = format!("With 99.9 % intervals. {}", runner.caption());
     let mut plot = Plot::bars("Two builds", &caption, Axis::linear("new / old"));
     for (index, op) in ops.iter().copied().map(name_of).enumerate() {
-        for (at, name) in QUANTITIES.into_iter().enumerate() {
+        for (at, (name, better)) in QUANTITIES.into_iter().enumerate() {
             let pairs: Vec<_> = rounds.iter().map(|it| it[index].map(|it| it[at])).collect();
             let change = Ratio::of(&pairs, Confidence::Strict);
             let mean = change.mean;
@@ -149,10 +153,10 @@ fn publish(runner: &mut Runner, ops: &[OpMix], rounds: &[Round]) -> Result<()> {
             let high = change.high;
             table.cell(&op).cell(name).cell(percent(mean));
             table.cell(format!("{} to {}", percent(low), percent(high)));
-            table.cell(match (change.verdict(), at) {
-                (RatioVerdict::Same, _) => "no difference found",
-                (RatioVerdict::Higher, 0) | (RatioVerdict::Lower, 1..) => "better",
-                _ => "WORSE",
+            table.cell(match change.verdict(better) {
+                SpeedVerdict::Same => "no difference found",
+                SpeedVerdict::Better => "better",
+                SpeedVerdict::Worse => "WORSE",
             });
             plot.add_bar(name, &op, Estimate::new(mean, low, high));
             if let Some(round) = change.outlier.map(|index| index + 1) {
