@@ -172,18 +172,6 @@ fn commit_in(folder: &Path) -> Option<String> {
     Some(if is_dirty { commit + "-dirty" } else { commit })
 }
 
-/// Returns this thread's CPU time in nanoseconds. On a busy machine it is more meaningful than
-/// wall-clock time.
-///
-/// # Panics
-///
-/// If Linux does not report the CPU time.
-pub fn processor_ns() -> u64 {
-    let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    let first = stat.split(' ').next().and_then(|ns| ns.parse().ok());
-    first.expect("Linux says how long a thread ran")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

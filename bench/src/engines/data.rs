@@ -46,13 +46,6 @@ pub fn sorted(count: u32) -> impl Iterator<Item = u32> {
     })
 }
 
-/// Returns the numbers below `count` in a random order.
-pub fn shuffled(count: u32, seed: u64) -> Vec<u32> {
-    let mut order: Vec<u32> = (0..count).collect();
-    shuffle(&mut order, seed);
-    order
-}
-
 pub(crate) fn shuffle(order: &mut [u32], seed: u64) {
     let mut random = Random::new(seed);
     for at in (1..order.len()).rev() {
@@ -221,8 +214,13 @@ mod tests {
 
     #[test]
     fn a_shuffle_is_a_permutation() {
-        let mut order = shuffled(1000, 7);
-        assert_ne!(order, shuffled(1000, 8));
+        let shuffled = |seed| {
+            let mut order = Vec::from_iter(0..1000);
+            shuffle(&mut order, seed);
+            order
+        };
+        let mut order = shuffled(7);
+        assert_ne!(order, shuffled(8));
         assert_ne!(order[..10], [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
         order.sort_unstable();
         assert!(order.into_iter().eq(0..1000));
