@@ -1,5 +1,7 @@
 //! Results as Markdown tables.
 
+use std::collections::BTreeMap;
+
 use crate::plot::{Axis, Plot};
 
 /// A table that is filled from left to right, row after row.
@@ -8,6 +10,8 @@ pub struct Table {
     pub(crate) rows: Vec<Vec<String>>,
     /// The number of leading columns that hold a row's labels. The others hold figures.
     left: usize,
+    /// The unrounded number behind each cell that has one, by row and column.
+    figures: BTreeMap<(usize, usize), f64>,
 }
 
 impl Table {
@@ -18,6 +22,7 @@ impl Table {
         Self {
             rows: vec![header.map(str::to_owned).collect()],
             left: names.split(',').count(),
+            figures: BTreeMap::new(),
         }
     }
 
@@ -31,10 +36,23 @@ impl Table {
         self
     }
 
+    /// Adds a cell that shows `number` as `text`. Plots use the number.
+    fn figure(&mut self, number: f64, text: String) -> &mut Self {
+        self.cell(text);
+        let row = self.rows.len() - 1;
+        self.figures.insert((row, self.rows[row].len() - 1), number);
+        self
+    }
+
+    /// Adds a cell that shows a number with so many decimals.
+    pub(crate) fn decimal(&mut self, number: f64, decimals: usize) -> &mut Self {
+        self.figure(number, format!("{number:.decimals$}"))
+    }
+
     /// Adds a cell for each number, see [`grouped`].
     pub fn numbers(&mut self, numbers: &[f64]) -> &mut Self {
         for number in numbers {
-            self.cell(grouped(*number));
+            self.figure(*number, grouped(*number));
         }
         self
     }
@@ -48,7 +66,7 @@ impl Table {
 
     /// Returns a plot of each column of figures, with its name. The first column names the series,
     /// and the other label columns name a row's group. A label column that is the same in all rows
-    /// is left out of the group's name.
+    /// is left out of the group's name. A cell without a number has no bar.
     pub(crate) fn plots(&self, caption: &str) -> Vec<(&str, Plot)> {
         let header = &self.rows[0];
         let rows = &self.rows[1..];
@@ -56,12 +74,13 @@ impl Table {
         let plot = |column: usize| {
             let name = &header[column][..];
             let mut plot = Plot::bars(name, caption, Axis::linear(name));
-            for row in rows {
+            for (index, row) in (1..).zip(rows) {
+                let figure = self.figures.get(&(index, column)).copied();
                 let names = (1..self.left).filter(differs);
                 let names: Vec<_> = names
                     .map(|at| [&header[at], ": ", &row[at]].concat())
                     .collect();
-                plot.add_bar(&row[0], &names.join(", "), figure(&row[column]));
+                plot.add_bar(&row[0], &names.join(", "), figure.unwrap_or(f64::NAN));
             }
             (name, plot)
         };
@@ -132,11 +151,6 @@ pub fn grouped(value: f64) -> String {
     out
 }
 
-/// Returns the number in a cell, or NaN, which a plot leaves out.
-pub(crate) fn figure(cell: &str) -> f64 {
-    cell.replace(',', "").parse().unwrap_or(f64::NAN)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -148,6 +162,15 @@ mod tests {
         table.cell("varve").numbers(&[1.0, 6.0]).cell("none");
         let csv = table.plots("")[0].1.csv();
         assert!(csv.contains("\netcd,keys: 5,2000,2000,2000,false\n"));
+    }
+
+    #[test]
+    fn a_plot_gets_the_number_that_its_cell_has_rounded() {
+        let mut table = Table::new("system", "ms");
+        table.cell("varve").decimal(0.04, 1);
+        assert_eq!(table.rows[1], ["varve", "0.0"]);
+        let csv = table.plots("")[0].1.csv();
+        assert!(csv.contains("\nvarve,,0.04,"), "{csv}");
     }
 
     #[test]

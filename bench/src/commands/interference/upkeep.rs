@@ -73,7 +73,7 @@ pub(crate) async fn run(args: &UpkeepArgs) -> Result<bool> {
         let growth = run.p99_us / runs[0].p99_us;
         table.cell(name);
         table.numbers(&[run.ops_per_sec, run.p50_us, run.p99_us, run.p999_us]);
-        table.cell(format!("{growth:.2}"));
+        table.decimal(growth, 2);
         if name.starts_with("during") {
             let goal = format!("{name}: p99 at most twice that before");
             judge(&mut runner, &goal, growth <= 2.0);

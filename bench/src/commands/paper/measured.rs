@@ -5,7 +5,6 @@ use varve_harness::warnings;
 
 use super::table::PaperTable;
 use crate::commands::engines::SINGLE_REPEAT;
-use crate::output::table::figure;
 
 /// The tables that one run of a command has printed.
 type RunTables = Vec<PaperTable>;
@@ -99,6 +98,11 @@ fn summary(cells: &[&str]) -> String {
     sorted.sort_by(|a, b| figure(a).total_cmp(&figure(b)));
     let last = sorted.len() - 1;
     format!("{} ({}-{})", sorted[last / 2], sorted[0], sorted[last])
+}
+
+/// Returns the number in a cell that a command has printed, or NaN.
+fn figure(cell: &str) -> f64 {
+    cell.replace(',', "").parse().unwrap_or(f64::NAN)
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ use varve_harness::{Error, Result};
 use self::sequence::{AnyResult, Figure, Outcome};
 use crate::host::size::need_space;
 use crate::output::results::OutputArgs;
-use crate::output::table::{Table, grouped};
+use crate::output::table::Table;
 use crate::runs::child::{self, PartArgs};
 use crate::runs::cluster::SpawnArgs;
 use crate::runs::runner::Runner;
@@ -148,12 +148,18 @@ fn print(runner: &Runner, engines: &[&str], runs: &[(&str, Outcome)]) -> Result<
         let of = |engine: &&str| best(runs, engine, phase);
         table.cell(phase).cell(unit);
         for engine in engines {
-            table.cell(of(engine).map_or("-".to_owned(), grouped));
+            match of(engine) {
+                Some(figure) => table.numbers(&[figure]),
+                None => table.cell("-"),
+            };
         }
         let rivals = engines.iter().filter(|it| **it != OWN).filter_map(of);
         let pair = of(&OWN).zip(rivals.reduce(f64::min));
         let ratio = pair.map(|(own, rival)| own.max(TIE_MS) / rival.max(TIE_MS));
-        table.cell(ratio.map_or("-".to_owned(), |it| format!("{it:.2}")));
+        match ratio {
+            Some(ratio) => table.decimal(ratio, 2),
+            None => table.cell("-"),
+        };
         ratios.extend(ratio);
     }
     runner.publish(&table)?;

@@ -94,14 +94,14 @@ fn table(runs: &[WatchRun]) -> Table {
     for it in runs {
         table.cell(it.target).cell(it.nodes);
         table.numbers(&[it.keys as f64, it.rate]);
-        table.cell(format!("{:.2}", it.open_seconds));
+        table.decimal(it.open_seconds, 2);
         table.numbers(&[it.bytes_per_watcher.round(), it.events_per_sec.round()]);
         let last = [it.last_p50_us, it.last_p99_us];
         for micros in [it.p50_us, it.p99_us, it.max_us].iter().chain(&last) {
-            table.cell(format!("{:.1}", micros / 1e3));
+            table.decimal(micros / 1e3, 1);
         }
-        table.cell(format!("{:.2}", it.cpu_us_per_event));
-        table.cell(it.violations);
+        table.decimal(it.cpu_us_per_event, 2);
+        table.decimal(it.violations as f64, 0);
     }
     table
 }
