@@ -17,6 +17,7 @@
 mod axis;
 mod drawing;
 mod layout;
+mod pdf;
 #[cfg(test)]
 mod tests;
 

@@ -100,7 +100,7 @@ fn the_xref_table_of_a_pdf_points_to_its_objects() {
     let text = String::from_utf8_lossy(&pdf);
     let start: usize = text.lines().nth_back(1).unwrap().parse().unwrap();
     let table = std::str::from_utf8(&pdf[start..]).unwrap();
-    let entries: Vec<_> = table.lines().filter(|it| it.ends_with(" n ")).collect();
+    let entries: Vec<_> = table.lines().filter(|it| it.ends_with(" n")).collect();
     assert!(table.starts_with("xref") && entries.len() >= 5);
     for (number, entry) in (1..).zip(entries) {
         let object = &pdf[entry[..10].parse().unwrap()..];
