@@ -32,17 +32,10 @@ impl Hierarchy {
     /// Finds the hierarchy of the controller `v2_name` in cgroup v2, or else of `v1_name` in cgroup
     /// v1.
     fn find(v2_name: &str, v1_name: &str) -> Option<Self> {
-        let mounts = fs::read_to_string("/proc/mounts").ok()?;
-        let mounted = |wanted: &dyn Fn(&str, &str) -> bool| {
-            mounts.lines().find_map(|line| {
-                let mut columns = line.split(' ').skip(1);
-                let point = columns.next()?;
-                let kind = columns.next()?;
-                let options = columns.next()?;
-                wanted(kind, options).then(|| PathBuf::from(point))
-            })
-        };
-        if let Some(root) = mounted(&|kind, _| kind == "cgroup2") {
+        let mounts = procfs::mounts().ok()?;
+        let mounted = |kind| mounts.iter().filter(move |it| it.fs_vfstype == kind);
+        if let Some(mount) = mounted("cgroup2").next() {
+            let root = PathBuf::from(&mount.fs_file);
             let controllers = fs::read_to_string(root.join("cgroup.controllers"));
             if controllers.is_ok_and(|names| names.split_whitespace().any(|name| name == v2_name)) {
                 // Most systems have the controller enabled already. If enabling it fails, so does
@@ -51,9 +44,8 @@ impl Hierarchy {
                 return Some(Self { root, is_v2: true });
             }
         }
-        let root = mounted(&|kind, options| {
-            kind == "cgroup" && options.split(',').any(|it| it == v1_name)
-        })?;
+        let mount = mounted("cgroup").find(|it| it.fs_mntops.contains_key(v1_name))?;
+        let root = PathBuf::from(&mount.fs_file);
         Some(Self { root, is_v2: false })
     }
 

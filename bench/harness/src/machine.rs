@@ -131,18 +131,12 @@ fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 /// Returns the type of the file system that holds `path`. Its mount point is the longest one that
 /// is a prefix of `path`.
 fn file_system(path: &Path) -> String {
-    let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
+    let mounts = procfs::mounts().unwrap_or_default().into_iter();
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     mounts
-        .lines()
-        .filter_map(|line| {
-            let mut columns = line.split(' ').skip(1);
-            let point = columns.next()?;
-            let kind = columns.next()?;
-            path.starts_with(point).then_some((point.len(), kind))
-        })
-        .max_by_key(|(length, _)| *length)
-        .map_or_else(|| "unknown".into(), |(_, kind)| kind.to_owned())
+        .filter(|mount| path.starts_with(&mount.fs_file))
+        .max_by_key(|mount| mount.fs_file.len())
+        .map_or_else(|| "unknown".into(), |mount| mount.fs_vfstype)
 }
 
 /// Returns the commit that was embedded at build time, or else [`work_tree_commit`].

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use procfs::process::{Process, Stat};
+use procfs::{CurrentSI, KernelStats};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The CPU usage of other programs, in cores, above which a measurement counts as disturbed.
@@ -11,31 +13,36 @@ pub(crate) const BUSY_CORES: f64 = 0.15;
 /// machines.
 pub(crate) const NANOS_PER_TICK: u64 = 10_000_000;
 
-// Columns of `/proc/PID/stat`, counted from the end of the program's name.
-pub(crate) const MAJOR_FAULTS: &[usize] = &[9];
-pub(crate) const BUSY_TICKS: &[usize] = &[11, 12];
-pub(crate) const THREADS: &[usize] = &[17];
-const USER_TICKS_WITH_CHILDREN: &[usize] = &[11, 13];
+/// Returns the counters of a process, or `None` if it is gone.
+fn stat(pid: u32) -> Option<Stat> {
+    Process::new(pid as i32).and_then(|it| it.stat()).ok()
+}
 
-/// Returns the sum of some counters of a process, or 0 if it is gone.
-pub(crate) fn process_stat(pid: u32, columns: &[usize]) -> u64 {
-    sum(&format!("/proc/{pid}/stat"), columns)
+/// Returns the CPU time of a process in nanoseconds, or 0 if it is gone.
+pub(crate) fn cpu_nanos(pid: u32) -> u64 {
+    stat(pid).map_or(0, |it| (it.utime + it.stime) * NANOS_PER_TICK)
+}
+
+/// Returns the number of a process's threads, or 0 if it is gone.
+pub(crate) fn thread_count(pid: u32) -> usize {
+    stat(pid).map_or(0, |it| it.num_threads as usize)
+}
+
+/// Returns the page faults of this process that have read from a disk.
+pub(crate) fn major_faults() -> u64 {
+    stat(std::process::id()).map_or(0, |it| it.majflt)
 }
 
 /// Returns the CPU time of the living threads of some processes, in ticks by their names. The
 /// threads of a pool count together, so a number at the end of a name is left out.
 pub(crate) fn ticks_by_thread_name(pids: &[u32]) -> BTreeMap<String, u64> {
     let mut ticks = BTreeMap::new();
-    let folders = pids
-        .iter()
-        .flat_map(|pid| std::fs::read_dir(format!("/proc/{pid}/task")));
-    for thread in folders.flatten().flatten() {
-        let thread = thread.path().display().to_string();
-        if let Ok(name) = std::fs::read_to_string(format!("{thread}/comm")) {
-            let name = name.trim_end_matches(|it: char| it.is_ascii_digit() || "-\n".contains(it));
-            *ticks.entry(name.to_owned()).or_default() +=
-                sum(&format!("{thread}/stat"), BUSY_TICKS);
-        }
+    let processes = pids.iter().flat_map(|pid| Process::new(*pid as i32));
+    let threads = processes.flat_map(|process| process.tasks()).flatten();
+    for thread in threads.flat_map(|thread| thread?.stat()) {
+        let is_number = |it: char| it.is_ascii_digit() || it == '-';
+        let name = thread.comm.trim_end_matches(is_number);
+        *ticks.entry(name.to_owned()).or_default() += thread.utime + thread.stime;
     }
     ticks
 }
@@ -58,14 +65,6 @@ pub(crate) fn with_cpu_time<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     let began = now();
     let result = work();
     (result, (now() - began).saturating_sub(began - before))
-}
-
-fn sum(path: &str, columns: &[usize]) -> u64 {
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    // A program's name is in parentheses, and may have spaces.
-    let fields = text.rsplit(')').next().unwrap_or_default();
-    let column = |at: &usize| fields.split_whitespace().nth(*at)?.parse::<u64>().ok();
-    columns.iter().filter_map(column).sum()
 }
 
 /// Measures the CPU time of other programs. This process's children count as other programs until
@@ -93,6 +92,24 @@ impl Neighbours {
 /// Returns the user time of other processes, plus the steal time of this virtual machine. Time in
 /// the kernel is left out, because its threads also work for this process.
 fn foreign_ticks() -> f64 {
-    let own = process_stat(std::process::id(), USER_TICKS_WITH_CHILDREN);
-    sum("/proc/stat", &[1, 2, 8]) as f64 - own as f64
+    let own = stat(std::process::id()).map_or(0, |it| it.utime + it.cutime as u64);
+    let all = KernelStats::current().map_or(0, |KernelStats { total, .. }| {
+        total.user + total.nice + total.steal.unwrap_or(0)
+    });
+    all as f64 - own as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_threads_of_a_pool_count_under_one_name() {
+        let own = std::process::id();
+        let thread = std::thread::Builder::new().name("a (pool)-12".to_owned());
+        let read = move || (ticks_by_thread_name(&[own]), thread_count(own));
+        let (ticks, threads) = thread.spawn(read).unwrap().join().unwrap();
+        assert!(ticks.contains_key("a (pool)"), "{ticks:?}");
+        assert!(threads >= 2);
+    }
 }

@@ -325,8 +325,7 @@ impl Cluster {
 
     /// Returns the CPU time of all nodes so far, in nanoseconds.
     pub(crate) fn cpu_nanos(&self) -> u64 {
-        let ticks = |pid| noise::process_stat(pid, noise::BUSY_TICKS);
-        self.pids().into_iter().map(ticks).sum::<u64>() * noise::NANOS_PER_TICK
+        self.pids().into_iter().map(noise::cpu_nanos).sum()
     }
 
     /// Stops a node with SIGTERM, and waits for its exit. Kills it if that takes too long.

@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use procfs::net::TcpNetEntry;
+use procfs::process::Process;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink, recv, send, socket};
 
 /// The type of the request and of the reply of `sock_diag(7)`.
@@ -15,8 +17,8 @@ pub(super) fn owns(process: u32, local: SocketAddr, remote: SocketAddr) -> bool 
     // `/proc/net/tcp` is only the fallback for `sock_diag(7)`. Reading it takes milliseconds, which
     // is too long for members that poll each other.
     let from_table = || {
-        let table = std::fs::read_to_string(format!("/proc/{process}/net/tcp")).ok()?;
-        inode_of(&table, local, remote)?.parse().ok()
+        let table = Process::new(process as i32).and_then(|it| it.tcp()).ok()?;
+        inode_of(&table, local, remote)
     };
     let Some(inode) = look_up(local, remote).or_else(from_table) else {
         return false;
@@ -29,7 +31,7 @@ pub(super) fn owns(process: u32, local: SocketAddr, remote: SocketAddr) -> bool 
 }
 
 /// Asks the kernel for the inode of a socket. Finds none in another network namespace.
-fn look_up(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
+fn look_up(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
     let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else {
         return None;
     };
@@ -57,39 +59,31 @@ fn look_up(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     let mut reply = [0; 512];
     recv(&kernel, &mut reply, RecvFlags::DONTWAIT).ok()?;
     let inode = u32::from_ne_bytes(*reply[INODE_OFFSET..].first_chunk()?);
-    (reply[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes()).then_some(inode)
+    (reply[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes()).then_some(inode.into())
 }
 
-/// Returns the inode of a socket, from the text of `/proc/net/tcp`.
-fn inode_of(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<&str> {
-    let ends = [column(local)?, column(remote)?];
-    let mut lines = table.lines().filter(|line| line.contains(&ends[0]));
-    lines.find_map(|line| {
-        let columns: Vec<_> = line.split_ascii_whitespace().collect();
-        let inode = *columns.get(9)?;
-        (columns[1..3] == ends && inode != "0").then_some(inode)
-    })
-}
-
-/// Formats an address as in `/proc/net/tcp`.
-fn column(address: SocketAddr) -> Option<String> {
-    let SocketAddr::V4(address) = address else {
-        return None;
-    };
-    let host = u32::from_ne_bytes(address.ip().octets());
-    Some(format!("{host:08X}:{:04X}", address.port()))
+/// Returns the inode of an open socket in the table of `/proc/net/tcp`.
+fn inode_of(table: &[TcpNetEntry], local: SocketAddr, remote: SocketAddr) -> Option<u64> {
+    let mut open = table.iter().filter(|it| it.inode != 0);
+    let found = open.find(|it| it.local_address == local && it.remote_address == remote);
+    found.map(|it| it.inode)
 }
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromBufReadSI;
+    use procfs::net::TcpNetEntries;
+
     use super::*;
 
     #[test]
     fn a_sockets_inode_is_found_by_its_local_and_remote_address() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n   0: 0100007F:1F90 0100007F:A001 01 00000000:00000000 00:00000000 00000000     0        0 4711 1 0\n   1: 0100007F:A001 0100007F:1F90 01 00000000:00000000 00:00000000 00000000     0        0 4712 1 0\n";
+        let table = TcpNetEntries::from_buf_read(table.as_bytes(), procfs::current_system_info());
+        let table = &table.unwrap().0;
         let at = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
-        assert_eq!(inode_of(table, at(0xA001), at(0x1F90)), Some("4712"));
-        assert_eq!(inode_of(table, at(0x1F90), at(0xA001)), Some("4711"));
+        assert_eq!(inode_of(table, at(0xA001), at(0x1F90)), Some(4712));
+        assert_eq!(inode_of(table, at(0x1F90), at(0xA001)), Some(4711));
         assert_eq!(inode_of(table, at(0xA001), at(1)), None);
     }
 }

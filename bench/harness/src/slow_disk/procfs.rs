@@ -5,6 +5,7 @@ use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
+use procfs::process::{MMPermissions, MMapPath, MemoryMap, Process};
 use rustix::fs::{AtFlags, CWD, FileType, StatxFlags, makedev, statx};
 
 /// The device and the inode of a file.
@@ -108,32 +109,39 @@ impl Caller {
     /// Returns the file ranges that are mapped at the `length` bytes from `address`. There may be
     /// several, because `madvise` can split a mapping.
     pub(super) fn mapped_ranges(self, address: u64, length: u64) -> Vec<MappedRange> {
-        let maps = fs::read_to_string(format!("/proc/{}/maps", self.0)).unwrap_or_default();
-        let ranges = maps.lines().filter_map(|it| range_in(it, address, length));
-        ranges.collect()
+        let maps = Process::new(self.0 as i32).and_then(|it| it.maps());
+        let maps = maps.into_iter().flatten();
+        maps.filter_map(|it| range_in(it, address, length))
+            .collect()
     }
 }
 
-fn range_in(mapping: &str, address: u64, length: u64) -> Option<MappedRange> {
-    let number = |text| u64::from_str_radix(text, 16).ok();
-    let mut columns = mapping.split(' ');
-    let (base, limit) = columns.next()?.split_once('-')?;
-    let access = columns.next().filter(|it| it.ends_with('s'))?;
-    let offset = number(columns.next()?)?;
-    let base = number(base)?;
+fn range_in(mapping: MemoryMap, address: u64, length: u64) -> Option<MappedRange> {
+    let MMapPath::Path(path) = mapping.pathname else {
+        return None;
+    };
+    let (base, limit) = mapping.address;
     let start = address.max(base);
-    let end = address.saturating_add(length).min(number(limit)?);
-    let path = &mapping[mapping.find('/')?..];
-    (start < end).then(|| MappedRange {
-        path: path.into(),
-        bytes: offset + (start - base)..offset + (end - base),
-        is_writable: access.contains('w'),
+    let end = address.saturating_add(length).min(limit);
+    let is_shared = mapping.perms.contains(MMPermissions::SHARED);
+    (is_shared && start < end).then(|| MappedRange {
+        path,
+        bytes: mapping.offset + (start - base)..mapping.offset + (end - base),
+        is_writable: mapping.perms.contains(MMPermissions::WRITE),
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromBufRead;
+    use procfs::process::MemoryMaps;
+
     use super::*;
+
+    fn parsed(line: &str) -> MemoryMap {
+        let maps = MemoryMaps::from_buf_read(line.as_bytes()).unwrap();
+        maps.into_iter().next().unwrap()
+    }
 
     #[test]
     fn mapped_addresses_resolve_to_their_file_offsets() {
@@ -143,9 +151,9 @@ mod tests {
             bytes: 0x3000..0x6000,
             is_writable: true,
         };
-        assert_eq!(range_in(mapping, 0x7f00_1000, 0x9000), Some(place));
-        assert_eq!(range_in(mapping, 0x7f00_4000, 1), None);
+        assert_eq!(range_in(parsed(mapping), 0x7f00_1000, 0x9000), Some(place));
+        assert_eq!(range_in(parsed(mapping), 0x7f00_4000, 1), None);
         let heap = "1000-2000 rw-p 00000000 00:00 0 [heap]";
-        assert_eq!(range_in(heap, 0x1000, 1), None);
+        assert_eq!(range_in(parsed(heap), 0x1000, 1), None);
     }
 }

@@ -155,8 +155,7 @@ impl<'a> Keeper<'a> {
         while self.clock.now() < end {
             for (member, readings) in self.readings.iter_mut().enumerate() {
                 let pid = self.cluster.local.members[member].pid().unwrap_or(0);
-                let threads = noise::process_stat(pid, noise::THREADS);
-                readings.most_threads = readings.most_threads.max(threads as usize);
+                readings.most_threads = readings.most_threads.max(noise::thread_count(pid));
             }
             sleep(SOAK_POLL_INTERVAL).await;
         }
@@ -166,7 +165,7 @@ impl<'a> Keeper<'a> {
         let pid = self.cluster.local.members[member].pid().unwrap_or(0);
         let before = self.readings[member];
         let now = Readings {
-            cpu_nanos: noise::process_stat(pid, noise::BUSY_TICKS) * noise::NANOS_PER_TICK,
+            cpu_nanos: noise::cpu_nanos(pid),
             writes: self.load.writes.get(),
             most_threads: 0,
             ..before

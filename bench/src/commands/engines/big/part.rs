@@ -14,7 +14,7 @@ use crate::engines::data::wrong_answer;
 use crate::engines::data::{Values, sorted};
 use crate::engines::identity::Identity;
 use crate::engines::stores;
-use crate::host::noise;
+use crate::host::noise::major_faults;
 use crate::output::table::grouped;
 use crate::random::Random;
 
@@ -52,11 +52,6 @@ pub(super) struct Worked {
 
 /// Number of gets that the read benchmark does in a row before it samples the page fault counter again.
 const ROUND_GETS: u64 = 32;
-
-/// Returns how many page faults of this process have read the disk.
-fn major_faults() -> u64 {
-    noise::process_stat(std::process::id(), noise::MAJOR_FAULTS)
-}
 
 /// Returns the anonymous memory of this process.
 fn heap() -> u64 {
