@@ -6,7 +6,6 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::fs::{major, minor};
@@ -33,17 +32,10 @@ impl Hierarchy {
     /// Finds the hierarchy of the controller `v2_name` in cgroup v2, or else of `v1_name` in cgroup
     /// v1.
     fn find(v2_name: &str, v1_name: &str) -> Option<Self> {
-        let mounts = fs::read_to_string("/proc/mounts").ok()?;
-        let mounted = |wanted: &dyn Fn(&str, &str) -> bool| {
-            mounts.lines().find_map(|line| {
-                let mut columns = line.split(' ').skip(1);
-                let point = columns.next()?;
-                let kind = columns.next()?;
-                let options = columns.next()?;
-                wanted(kind, options).then(|| PathBuf::from(point))
-            })
-        };
-        if let Some(root) = mounted(&|kind, _| kind == "cgroup2") {
+        let mounts = procfs::mounts().ok()?;
+        let mounted = |kind| mounts.iter().filter(move |it| it.fs_vfstype == kind);
+        if let Some(mount) = mounted("cgroup2").next() {
+            let root = PathBuf::from(&mount.fs_file);
             let controllers = fs::read_to_string(root.join("cgroup.controllers"));
             if controllers.is_ok_and(|names| names.split_whitespace().any(|name| name == v2_name)) {
                 // Most systems have the controller enabled already. If enabling it fails, so does
@@ -52,9 +44,8 @@ impl Hierarchy {
                 return Some(Self { root, is_v2: true });
             }
         }
-        let root = mounted(&|kind, options| {
-            kind == "cgroup" && options.split(',').any(|it| it == v1_name)
-        })?;
+        let mount = mounted("cgroup").find(|it| it.fs_mntops.contains_key(v1_name))?;
+        let root = PathBuf::from(&mount.fs_file);
         Some(Self { root, is_v2: false })
     }
 
@@ -221,9 +212,9 @@ pub fn limit_reads(
     }
 }
 
-/// Returns a command that joins all `cgroups` before it executes `program`, so that the program
-/// sees its limits at startup.
-pub fn command(cgroups: &[Cgroup], program: &Path) -> Command {
+/// Returns the words of a command that joins all `cgroups` before it executes `program`, so that
+/// the program sees its limits at startup.
+pub fn command_line<'a>(cgroups: &'a [Cgroup], program: &'a Path) -> Vec<&'a Path> {
     let join = ["sh", "-c", r#"echo $$ > "$0/cgroup.procs" && exec "$@""#];
     let mut words = Vec::new();
     for cgroup in cgroups {
@@ -231,9 +222,7 @@ pub fn command(cgroups: &[Cgroup], program: &Path) -> Command {
         words.push(&cgroup.path);
     }
     words.push(program);
-    let mut command = Command::new(words[0]);
-    command.args(&words[1..]);
-    command
+    words
 }
 
 impl Cgroup {
