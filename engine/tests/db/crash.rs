@@ -7,7 +7,7 @@
 use varve_engine::backend;
 use varve_engine::conformance::Random;
 use varve_engine::db::{Db, Options, WriteBatch};
-use varve_engine::disk::{Disk, SimDisk};
+use varve_engine::disk::{Disk, OpenMode, SimDisk};
 use varve_types::KeyRange;
 
 use crate::{db_on, db_with, dir, options, until, wal_dir};
@@ -29,6 +29,10 @@ struct Told {
 }
 
 fn write(db: &Db, number: u64, random: &mut Random) -> i64 {
+    db.write(&batch_of(number, random)).unwrap()
+}
+
+fn batch_of(number: u64, random: &mut Random) -> WriteBatch {
     let mut batch = WriteBatch::new();
     for key in 0..BATCH_KEYS {
         let value = vec![number as u8; 1 + random.below(900)];
@@ -36,7 +40,7 @@ fn write(db: &Db, number: u64, random: &mut Random) -> i64 {
     }
     let own = number.to_be_bytes();
     batch.put(own, own).unwrap();
-    db.write(&batch).unwrap()
+    batch
 }
 
 /// Records a run of many batches, with checkpoints, compactions and reopens between them.
@@ -136,6 +140,39 @@ fn lose_power_at_any_point(options: &Options) {
             _ => 2 + random.number() % 1_000_000,
         };
         visit(&disk, &told, prefix, crash);
+    }
+}
+
+/// Log segments start small and double, so it takes several MiB to reach the configured size.
+#[test]
+fn acknowledged_batches_survive_a_power_loss_between_log_segments_of_the_configured_size() {
+    let disk = SimDisk::recording();
+    let options = Options {
+        engine: "btree:wal_segment_mib=4".to_owned(),
+        ..options()
+    };
+    let db = db_with(&disk, options).unwrap();
+    let segments = || {
+        let names = disk.list(wal_dir()).unwrap().into_iter();
+        let files = names.map(|name| disk.open(&wal_dir().join(name), OpenMode::Existing));
+        let lengths = files.map(|file| file.unwrap().len().unwrap());
+        Vec::from_iter(lengths.filter(|bytes| *bytes >= 4 << 20))
+    };
+    let mut random = Random::new(1);
+    let mut told: Vec<Told> = Vec::new();
+    while segments().len() < 2 {
+        assert!(told.len() < 400, "no segments of 4 MiB");
+        let mut batch = batch_of(told.len() as u64, &mut random);
+        batch.put(b"filler", vec![7; 48 << 10]).unwrap();
+        let revision = db.write(&batch).unwrap();
+        told.push(Told {
+            operations: disk.op_count(),
+            revision,
+        });
+    }
+    assert_eq!(segments(), [4 << 20; 2]);
+    for prefix in told[told.len() - 2].operations..=disk.op_count() {
+        visit(&disk, &told, prefix, prefix as u64 % 3);
     }
 }
 

@@ -1,8 +1,13 @@
 //! Clusters of three and five.
 
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::{Cluster, answer, keys, put, put_until_done, read, value, wait};
+use varve_engine::disk::SimDisk;
+use varve_engine::engines::memory::Memory;
+use varve_engine::layered::LayeredStore;
 use varve_raft::NodeHandle;
 use varve_types::ApiError;
 
@@ -91,6 +96,54 @@ fn a_power_loss_of_all_members_loses_no_acknowledged_write() {
     let view = wait("a read", || read(&cluster.handle("n1")).ok());
     assert_eq!(keys(&view), 100);
     cluster.settle();
+}
+
+/// Such a member has no store file, so it saves the snapshot. All logs have a window for group commits.
+#[test]
+fn a_member_with_the_engine_memory_survives_a_power_loss_at_any_point_of_a_snapshot() {
+    let mut cluster = Cluster::prepare(3, |config| {
+        config.snapshot_catchup_entries = 5;
+        config.group_commit.window = Duration::from_micros(300);
+    });
+    cluster.boot("n0");
+    cluster.boot("n1");
+    for i in 0..50 {
+        put_until_done(&cluster.handle("n0"), format!("k{i}").as_bytes(), b"v");
+    }
+    cluster.settle();
+    for name in ["n0", "n1"] {
+        cluster.handle(name).checkpoint().unwrap();
+    }
+    let boot_on = |cluster: &mut Cluster, disk: SimDisk| {
+        let config = &mut cluster.members.get_mut("n2").unwrap().config;
+        config.disk = Arc::new(disk);
+        config.open_store = Arc::new(|_: &Path| Ok(LayeredStore::from(Arc::new(Memory::new()))));
+        cluster.boot("n2");
+    };
+    let disk = SimDisk::recording();
+    boot_on(&mut cluster, disk.clone());
+    cluster.settle();
+    let installed = disk.op_count();
+    let node = cluster.handle("n2");
+    assert_eq!(
+        node.metrics()
+            .snapshots_received
+            .load(std::sync::atomic::Ordering::Relaxed),
+        1
+    );
+    cluster.network.cut(node.status().member_id);
+    for name in names(&cluster) {
+        cluster.crash(&name, 0);
+    }
+    for prefix in 0..=installed {
+        for seed in [0, 1, 2 + prefix as u64] {
+            boot_on(&mut cluster, disk.crash(prefix, seed));
+            let found = keys(&cluster.handle("n2").view());
+            let is_allowed = found == 50 || found == 0 && prefix < installed;
+            assert!(is_allowed, "{found} keys at prefix {prefix}, seed {seed}");
+            cluster.crash("n2", 0);
+        }
+    }
 }
 
 #[test]
