@@ -30,7 +30,7 @@ const RAFT_LAYERS: &str = "lib bin tests fuzz simulation node consensus snapshot
 const ENGINE_LAYERS: &str = "lib db trace pipeline mvcc
     conformance engines layered btree compression
     backend wal task disk
-    activity job buckets forward sync threads mutations random varint tuning";
+    activity job buckets forward sync threads mutations random varint tuning page_size";
 
 /// The file that gives programs the released paths of the engine's higher layers.
 const RELEASED_PATHS: &str = "/engine/src/backend/released.rs";

@@ -140,6 +140,7 @@ pub mod mutations;
 #[cfg(feature = "revisions")]
 #[doc(hidden)]
 pub mod mvcc;
+mod page_size;
 #[doc(hidden)]
 pub mod pipeline;
 #[doc(hidden)]

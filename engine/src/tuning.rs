@@ -7,6 +7,8 @@
 
 use std::time::Duration;
 
+use crate::page_size::{PAGE_BYTES, pages_for};
+
 /// Returns `usual`, or `small` in builds that explore thread schedules. There, a store must reach
 /// every stage of every background job within a few hundred KiB.
 const fn scaled(usual: u64, small: u64) -> u64 {
@@ -103,11 +105,11 @@ pub(crate) const FREEING_CHECKPOINT_PATIENCE: Duration = Duration::from_secs(30)
 /// Base limit on freed pages that await a checkpoint to become reusable: 64 MiB. A busy store makes
 /// a checkpoint once more than `limit + 2 * used_pages` pages wait, or more than
 /// `limit / 2 + used_pages / 12` pages of the value log.
-pub(crate) const MAX_WAITING_PAGES: u64 = scaled(16_384, 64);
+pub(crate) const MAX_WAITING_PAGES: u64 = pages_for(scaled(64 << 20, 256 << 10));
 /// Number of pages dirtied by unlogged work, such as compaction, that triggers a checkpoint (128 MiB), if
 /// they are at least half of all dirty pages. Otherwise gigabytes could pile up, and stall WAL writes when
 /// the kernel flushes them.
-pub(crate) const MAX_UNLOGGED_PAGES: u64 = scaled(32_768, 48);
+pub(crate) const MAX_UNLOGGED_PAGES: u64 = pages_for(scaled(128 << 20, 192 << 10));
 /// Divisor of the memory size that gives the dirty bytes above which a checkpoint starts. It applies only
 /// while writes miss the page cache.
 pub(crate) const DIRTY_MEMORY_DIVISOR: u64 = 20;
@@ -167,13 +169,13 @@ pub(crate) const DENSE_WRITES_PER_SEGMENT: u64 = 4;
 pub(crate) const LEAST_ADVICE_BYTES: usize = 64 << 10;
 /// Pages of overflow runs that a thread reads between two checks whether a run is in the page cache: 512 KiB.
 /// This bounds the single-page reads after an eviction. A run of this length is checked at each read.
-pub(crate) const RUN_LOOK_PAGES: u64 = 128;
+pub(crate) const RUN_LOOK_PAGES: u64 = pages_for(512 << 10);
 /// Minimum number of page-cache misses within `WARM_UP_MISS_WINDOW` that start a warm-up.
 pub(crate) const WARM_UP_MIN_MISSES: u64 = 64;
 /// A larger file needs more page-cache misses to start a warm-up: one more per this many pages (1
 /// MiB). On a volume of 3,000 reads a second and 125 MB/s, these misses take a 25th of the time of
 /// the warm-up.
-pub(crate) const WARM_UP_PAGES_PER_MISS: u64 = 256;
+pub(crate) const WARM_UP_PAGES_PER_MISS: u64 = pages_for(1 << 20);
 /// The time within which page-cache misses count toward a warm-up.
 pub(crate) const WARM_UP_MISS_WINDOW: Duration = Duration::from_secs(10);
 /// Minimum interval at which the warm-up thread polls the count of page-cache misses, once there
@@ -182,10 +184,10 @@ pub(crate) const WARM_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum size of a store that gets a warm-up, in percent of the memory that is left for the page cache.
 pub(crate) const WARM_UP_FIT_PERCENT: u64 = 80;
 /// Maximum pages of one read of the warm-up: 512 KiB, or 4 ms of a volume of 125 MB/s.
-pub(crate) const WARM_UP_STEP_PAGES: u64 = 128;
+pub(crate) const WARM_UP_STEP_PAGES: u64 = pages_for(512 << 10);
 /// The warm-up's pause for each page if it cannot wait for its reads, as before Linux 5.14: a pace
 /// of 125 MB/s.
-pub(crate) const WARM_UP_BLIND_PAGE_TIME: Duration = Duration::from_micros(33);
+pub(crate) const WARM_UP_BLIND_PAGE_TIME: Duration = Duration::from_nanos(8 * PAGE_BYTES as u64);
 /// A warm-up counts as ineffective if more than `store size / WARM_UP_LOST_DIVISOR` is missing from
 /// the page cache right after it.
 pub(crate) const WARM_UP_LOST_DIVISOR: u64 = 8;
@@ -204,14 +206,14 @@ pub(crate) const WARM_UP_GROWTH_DIVISOR: u64 = 8;
 /// The store's file grows in steps of its size divided by this.
 pub(crate) const GROWTH_DIVISOR: u64 = 64;
 /// Minimum growth step of the store's file: 1 MiB. A smaller file doubles instead.
-pub(crate) const MIN_GROWTH_PAGES: u64 = scaled(256, 16);
+pub(crate) const MIN_GROWTH_PAGES: u64 = pages_for(scaled(1 << 20, 64 << 10));
 /// Maximum growth step of the store's file, unless one allocation needs more: 64 MiB.
-pub(crate) const MAX_GROWTH_PAGES: u64 = 16_384;
+pub(crate) const MAX_GROWTH_PAGES: u64 = pages_for(64 << 20);
 /// Base threshold of surplus free pages in the store's file: 4 MiB. A vacuum is worthwhile once they exceed
 /// this plus an eighth of the used pages.
-pub(crate) const VACUUM_MIN_SPARE_PAGES: u64 = scaled(1024, 32);
+pub(crate) const VACUUM_MIN_SPARE_PAGES: u64 = pages_for(scaled(4 << 20, 128 << 10));
 /// Number of free pages that a vacuum leaves in the store's file for upcoming writes.
-pub(crate) const VACUUM_SLACK_PAGES: u64 = scaled(256, 8);
+pub(crate) const VACUUM_SLACK_PAGES: u64 = pages_for(scaled(1 << 20, 32 << 10));
 /// A vacuum of all free space gathers scattered pages, or adds a pass, if the file would otherwise keep more
 /// needless pages than the used ones divided by this.
 pub(crate) const VACUUM_GATHERING_DIVISOR: u64 = 64;
@@ -220,7 +222,7 @@ pub(crate) const VACUUM_GATHERING_DIVISOR: u64 = 64;
 pub(crate) const VACUUM_MAX_PASSES: u32 = 6;
 /// Number of pages that a vacuum moves before it pauses for a checkpoint (64 MiB), if they are at least half
 /// of all dirty pages. This keeps checkpoints short, so that they do not delay a shutdown.
-pub(crate) const VACUUM_MAX_MOVED_PAGES: u64 = scaled(16_384, 64);
+pub(crate) const VACUUM_MAX_MOVED_PAGES: u64 = pages_for(scaled(64 << 20, 256 << 10));
 /// While a vacuum packs leaves, it pauses for a checkpoint after writing
 /// `VACUUM_MIN_SPARE_PAGES + used_pages / divisor` pages. That bounds the growth of the file.
 pub(crate) const VACUUM_PACKING_DIVISOR: u64 = 64;
@@ -231,7 +233,7 @@ pub(crate) const VACUUM_STEP_BYTES: u64 = scaled(4 << 20, 128 << 10);
 /// Number of segments whose unused ends one step of a vacuum reads and zeroes.
 pub(crate) const SWEEP_STEP_SEGMENTS: u64 = scaled(64, 2);
 /// Number of free pages that one step of a vacuum reads and zeroes: 1 MiB.
-pub(crate) const SWEEP_STEP_PAGES: u64 = scaled(256, 16);
+pub(crate) const SWEEP_STEP_PAGES: u64 = pages_for(scaled(1 << 20, 64 << 10));
 /// Maximum time for which a vacuum waits for readers whose states may hold removed values.
 pub(crate) const VACUUM_READER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of steps of that wait without a write between them. The applier needs the same time for
@@ -294,7 +296,7 @@ pub(crate) const LOG_LOAN_DIVISOR: u64 = 16;
 pub(crate) const LOG_LAST_LOANS: u64 = 2;
 /// Maximum number of pages kept free in the store's file, so that a batch that is already logged can still be
 /// applied when the disk fills up: 16 MiB.
-pub(crate) const RESERVED_BATCH_PAGES: u64 = 4096;
+pub(crate) const RESERVED_BATCH_PAGES: u64 = pages_for(16 << 20);
 /// Minimum free disk space for overwriting a file on a copy-on-write file system, which may need new
 /// space for that.
 pub(crate) const OVERWRITE_ROOM_BYTES: u64 = 32 << 20;

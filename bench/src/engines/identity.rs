@@ -7,6 +7,7 @@ use std::path::Path;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 use varve_engine::backend::Settings;
+use varve_engine::btree;
 use varve_engine::engines::library;
 
 use super::overrides;
@@ -31,6 +32,9 @@ pub(crate) struct Identity {
     /// The name and version of the system's library, if the engine is RocksDB or WiredTiger.
     #[serde(default)]
     pub(crate) version: Option<String>,
+    /// The size of the pages in KiB, if the engine is Varve's B+tree.
+    #[serde(default)]
+    page_kib: Option<usize>,
     /// The hashes of all code in the process, and of each file that a setting names, by their names.
     hashes: BTreeMap<String, String>,
     /// The reasons why this build of the engine is slower than it should be, and its settings that
@@ -68,6 +72,8 @@ impl Identity {
             _ => (None, Vec::new()),
         };
         let mut parts = Vec::from_iter(version.clone().or_else(|| built_in_version(name)));
+        let page_kib = (name == btree::NAME).then_some(btree::page::PAGE_BYTES >> 10);
+        parts.extend(page_kib.map(|kib| format!("pages of {kib} KiB")));
         parts.extend(details.filter(|it| !it.is_empty()));
         parts.extend(
             settings
@@ -86,6 +92,7 @@ impl Identity {
         hashes.extend([program]);
         Self {
             description: parts.join("; "),
+            page_kib,
             hashes,
             version,
             warnings,

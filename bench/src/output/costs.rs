@@ -18,9 +18,12 @@ pub(crate) struct Costs {
     /// The mean size of a group commit, in writes of clients.
     pub(crate) writes_per_sync: Option<f64>,
     pub(crate) log_bytes_per_op: Option<f64>,
+    /// The bytes of pages and values that checkpoints have written, with those of garbage collection.
+    pub(crate) checkpoint_bytes_per_op: Option<f64>,
     /// The bytes of values that garbage collection has moved.
     pub(crate) gc_bytes_per_op: Option<f64>,
-    /// All bytes that the process has sent to the disk: also checkpoints, and new log segments.
+    /// All bytes that the process has sent to the disk: also new log segments, and pages that
+    /// no checkpoint has written yet.
     pub(crate) disk_bytes_per_op: Option<f64>,
     /// The number of checkpoints. For etcd, these are the commits of its backend.
     pub(crate) checkpoints: Option<f64>,
@@ -44,7 +47,8 @@ impl Costs {
 
 /// Prints the costs of runs, each with its label.
 pub(crate) fn print<'c>(runs: impl Iterator<Item = (String, &'c Costs)>) {
-    let figures = "syncs/s,writes/sync,log B/op,GC B/op,disk B/op,checkpoints,generator us/op";
+    let figures = "syncs/s,writes/sync,log B/op,checkpoint B/op,GC B/op,disk B/op,\
+        checkpoints,generator us/op";
     let mut table = Table::new("costs of", figures);
     let mut threads = Vec::new();
     for (label, costs) in runs {
@@ -53,6 +57,7 @@ pub(crate) fn print<'c>(runs: impl Iterator<Item = (String, &'c Costs)>) {
             costs.syncs_per_sec,
             costs.writes_per_sync,
             costs.log_bytes_per_op,
+            costs.checkpoint_bytes_per_op,
             costs.gc_bytes_per_op,
             costs.disk_bytes_per_op,
             costs.checkpoints,

@@ -23,9 +23,14 @@ pub(crate) const ONE_OF_REPEATS: &str = "VARVE_BENCH_ONE_OF_REPEATS";
 /// Returns a command that starts this program.
 pub(crate) fn this_program() -> Result<Command> {
     let program = std::env::current_exe().map_err(Error::io("find", Path::new("this program")))?;
+    Ok(build_at(&program))
+}
+
+/// Returns a command that starts a build of this program.
+pub(crate) fn build_at(program: &Path) -> Command {
     let mut command = Command::new(program);
     command.envs(copies_of_pipes());
-    Ok(command)
+    command
 }
 
 /// Waits for a process to exit. Cancel-safe.

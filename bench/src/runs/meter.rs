@@ -9,8 +9,7 @@ use varve_harness::machine::proc_bytes;
 use crate::host::noise::{self, NANOS_PER_TICK};
 use crate::output::costs::Costs;
 use crate::runs::cluster::Cluster;
-use crate::runs::node_settings::skips_syncs;
-use crate::runs::wal_syncs::SYNCS;
+use crate::runs::wal_syncs::LogCounters;
 use crate::workload::counts::Counts;
 
 /// The kernel's counters of the nodes at the start of a run.
@@ -37,13 +36,10 @@ impl Meter {
     pub(super) fn costs(self, before: &[Metrics], after: &[Metrics], counts: &Counts) -> Costs {
         let seconds = self.started.elapsed().as_secs_f64();
         let ops = counts.completed.max(1) as f64;
-        let growth = |name| mean_growth(name, before, after);
-        let syncs = growth(SYNCS).map(|it| {
-            if after.iter().any(skips_syncs) {
-                0.0
-            } else {
-                it
-            }
+        let growth = |name| mean_growth(before, after, |member| member.find(name));
+        let per_op = |name| growth(name).map(|it| it / ops);
+        let syncs = mean_growth(before, after, |member| {
+            Some(LogCounters::of(member).ok()?.syncs)
         });
         let writes = growth("etcd_debugging_mvcc_current_revision");
         let written = self.disk_bytes.zip(disk_bytes(&self.pids));
@@ -61,8 +57,9 @@ impl Meter {
                 .zip(syncs)
                 .filter(|it| it.1 > 0.0)
                 .map(|(a, b)| a / b),
-            log_bytes_per_op: growth("etcd_disk_wal_write_bytes_total").map(|it| it / ops),
-            gc_bytes_per_op: growth("varve_store_moved_bytes_total").map(|it| it / ops),
+            log_bytes_per_op: per_op("etcd_disk_wal_write_bytes_total"),
+            checkpoint_bytes_per_op: per_op("varve_store_checkpointed_bytes_total"),
+            gc_bytes_per_op: per_op("varve_store_moved_bytes_total"),
             disk_bytes_per_op: written.map(|it| it / self.pids.len() as f64 / ops),
             checkpoints: growth("etcd_disk_backend_commit_duration_seconds_count"),
             thread_us_per_op: threads.collect(),
@@ -82,11 +79,15 @@ fn disk_bytes(pids: &[u32]) -> Option<u64> {
         .filter(|_| !pids.is_empty())
 }
 
-/// Returns the mean growth of a metric. Returns `None` if a member lacks it, or if it has fallen
+/// Returns the mean growth of a counter. Returns `None` if a member lacks it, or if it has fallen
 /// because a member has restarted.
-fn mean_growth(name: &str, before: &[Metrics], after: &[Metrics]) -> Option<f64> {
+fn mean_growth(
+    before: &[Metrics],
+    after: &[Metrics],
+    counter: impl Fn(&Metrics) -> Option<f64>,
+) -> Option<f64> {
     let growth = |(before, after): (&Metrics, &Metrics)| {
-        Some(after.find(name)? - before.find(name)?).filter(|it| *it >= 0.0)
+        Some(counter(after)? - counter(before)?).filter(|it| *it >= 0.0)
     };
     let all: Vec<f64> = before
         .iter()
@@ -99,6 +100,7 @@ fn mean_growth(name: &str, before: &[Metrics], after: &[Metrics]) -> Option<f64>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runs::wal_syncs::SYNCS;
 
     #[test]
     fn the_costs_are_means_of_the_members_and_unknown_without_a_metric() {

@@ -32,7 +32,7 @@ pub(crate) struct LogActivity {
 #[derive(Debug, Clone, Copy, Default, PartialEq, serde::Serialize)]
 pub(crate) struct LogCounters {
     /// The number of syncs of the write-ahead log, from a metric that etcd and Varve both export.
-    syncs: f64,
+    pub(super) syncs: f64,
     /// The number of group commits to the write-ahead log. `None` for etcd, which does not count them.
     batches: Option<f64>,
     /// The bytes that group commits wrote to the write-ahead log, if the member reports them.

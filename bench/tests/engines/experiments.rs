@@ -129,3 +129,35 @@ fn rocksdb_uses_an_options_file_but_ignores_the_directories_that_it_names() {
         assert!(!folder.join("other").exists());
     }
 }
+
+#[test]
+fn vary_runs_the_program_of_each_build_and_each_reports_its_page_size() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    let line = "engines btree --op put --keys 100 --duration 10ms --repeats 1 --touch-mib 0 --json all.json \
+        --vary build=old,new";
+    for build in ["old", "new"] {
+        let refusal = text(&bench(folder, line).output().unwrap());
+        assert!(
+            refusal.contains(&format!("{build}/varve-bench does not exist")),
+            "{refusal}"
+        );
+        let program = folder.join(build).join("varve-bench");
+        std::fs::create_dir(folder.join(build)).unwrap();
+        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_varve-bench"), program).unwrap();
+    }
+    let printed = succeed(folder, line);
+    let kib = varve_engine::btree::page::PAGE_BYTES >> 10;
+    assert!(
+        printed.contains(&format!("pages of {kib} KiB")),
+        "{printed}"
+    );
+    let result = &read(&folder.join("all.json"))["results"][1];
+    assert_eq!(result["point"]["build"], "new");
+    assert_eq!(result["trials"][0]["outcome"]["engine"]["page_kib"], kib);
+
+    std::fs::remove_file(folder.join("new/varve-bench")).unwrap();
+    std::os::unix::fs::symlink("/bin/false", folder.join("new/varve-bench")).unwrap();
+    let printed = fail(folder, line);
+    assert!(printed.contains("build=new: exit status: 1"), "{printed}");
+}

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use varve_engine::btree::page::PAGE_BYTES;
 use varve_harness::node::NodeProcess;
 use varve_harness::process::{NodeFlags, free_ports, url};
 
@@ -107,6 +108,7 @@ fn no_variable_reaches_a_node_without_being_named() {
     );
     let settings = &result["runs"][0]["node_settings"];
     assert_eq!(settings["engine"], "memory");
+    assert!(settings["page-kib"].is_null());
     assert_eq!(settings["wal-group-kib"], "4096");
     assert_ne!(settings["disk"], "unsynced");
     assert!(
@@ -172,6 +174,11 @@ fn two_varves_with_flags_of_their_own_are_compared_and_their_costs_show_the_diff
         "{costs}"
     );
     assert!(figure("generator_us_per_op") > 0.0, "{costs}");
+    assert!(costs["checkpoint_bytes_per_op"].is_number(), "{costs}");
+    assert_eq!(
+        result["runs"][1]["node_settings"]["page-kib"],
+        (PAGE_BYTES >> 10).to_string()
+    );
     assert!(
         costs["thread_us_per_op"]["varve-log"].is_number(),
         "{costs}"

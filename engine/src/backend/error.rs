@@ -6,6 +6,8 @@ use std::sync::OnceLock;
 
 use thiserror::Error;
 
+use crate::page_size::PAGE_BYTES;
+
 /// The result of operations on a storage engine.
 pub type Result<T> = std::result::Result<T, BackendError>;
 
@@ -141,6 +143,21 @@ pub enum BackendError {
         owner: String,
         /// The name of the engine that was to open it.
         requested: String,
+    },
+    /// A build with another page size wrote the B+tree. It is not damaged.
+    #[error(
+        "{}: the store has pages of {found} KiB, and this program was built for {} KiB; nothing was \
+         changed: use a program that was built with VARVE_PAGE_KIB={found}. To change the page size, \
+         restore that program's snapshot with this one, or copy the keys of an embedded store into a new one",
+        path.display(),
+        PAGE_BYTES >> 10,
+        found = page_bytes >> 10
+    )]
+    PageSize {
+        /// The path of the store.
+        path: PathBuf,
+        /// The size of the store's pages in bytes.
+        page_bytes: usize,
     },
 }
 

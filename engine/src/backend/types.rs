@@ -306,6 +306,9 @@ pub struct ValueStats {
     pub dead_bytes: u64,
     /// Bytes of values that garbage collection and vacuum have rewritten since the store was opened.
     pub moved_bytes: u64,
+    /// Bytes of pages and value segments that checkpoints have written since the store was opened.
+    /// They include the moved values.
+    pub checkpointed_bytes: u64,
     /// Number of puts since the store was opened that updated a leaf in place instead of copying it.
     pub updates_in_place: u64,
     /// Whether new values are stored as [deltas](crate::compression::compressed).

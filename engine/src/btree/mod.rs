@@ -1,8 +1,10 @@
 //! The B+tree with a value log: Varve's own storage engine.
 //!
 //! The nouns:
-//! - A *page* is 4 KiB of one mapped file. A *segment* is 16 pages to which values are appended, and a
-//!   leaf has their *positions*. A *run* of pages holds one very long value.
+//! - A *page* is 4 KiB of one mapped file, unless the build has larger ones. The pages of each 64 KiB
+//!   are a *group*.
+//! - A *segment* is a group to which values are appended, and a leaf has their *positions*. A *run*
+//!   of pages holds one very long value.
 //! - A *state* is the whole store as one published batch left it: the roots of its trees. Its
 //!   number counts published batches. A page's *birth* is the number of the state that made it.
 //! - A *pin* keeps a state readable. Every snapshot holds one.
@@ -66,7 +68,7 @@ use crate::backend::{
     ListVisitor, Result, Scrub, ScrubStep, Snapshot, Space, Stats, StoreHint, TreeId, VacuumExtent,
     ValueStats, first_key,
 };
-use crate::disk::{Disk, recent_memory_bytes};
+use crate::disk::{Disk, OpenMode, recent_memory_bytes};
 use crate::tuning::{DENSE_WRITES_PER_SEGMENT, DIRTY_MEMORY_DIVISOR, MIN_DIRTY_BYTES};
 
 pub(crate) use self::operations::LogCoverage;
@@ -81,6 +83,17 @@ pub use self::verify::inspect;
 /// The memory budget that means no fixed size: the store follows the limits of the machine and the
 /// container.
 const ALL_MEMORY: u64 = u64::MAX;
+
+/// Checks the page size of the store at `path`, without opening the store.
+///
+/// # Errors
+///
+/// Fails with `PageSize` if a build with other pages wrote the store. Leaves all other problems to
+/// [`Btree::open`].
+pub fn check_page_size(disk: &dyn Disk, path: &Path) -> Result<()> {
+    let file = disk.open(path, OpenMode::Existing);
+    file.map_or(Ok(()), |file| file::check_page_size(&*file))
+}
 
 /// An open store. Clones share it.
 #[derive(Debug, Clone)]
@@ -99,8 +112,8 @@ impl Btree {
     ///
     /// # Errors
     ///
-    /// Fails with the disk's error, with `Foreign` if the file belongs to another program, and
-    /// with `Damaged` if both meta pages cannot be read.
+    /// Fails with the disk's error, with `Foreign` if the file belongs to another program, with
+    /// `PageSize` if a build with other pages wrote it, and with `Damaged` if both meta pages cannot be read.
     ///
     /// If one meta page is damaged, the store may open at the previous checkpoint. The caller must
     /// check that its log reaches back to [`Backend::durable`].

@@ -13,11 +13,12 @@ use std::io::{Cursor, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicUsize, Ordering};
 
+use crate::page_size::PAGE_BYTES;
+
 /// The exit status of the process after a SIGBUS on a mapped file.
 pub const EXIT_STATUS: i32 = 74; // EX_IOERR of sysexits.h
 
 const SLOTS: usize = 256;
-const PAGE_BYTES: usize = 4096;
 
 /// One mapped range. `base` is 0 while the slot is free, and is set last.
 struct MappedRange {

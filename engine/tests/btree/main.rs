@@ -24,6 +24,7 @@ mod large_pages;
 #[path = "../marks/mod.rs"]
 mod marks;
 mod pace;
+mod page_size;
 mod readers;
 mod repair;
 mod scrub;

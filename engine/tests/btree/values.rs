@@ -445,3 +445,24 @@ fn a_store_that_is_shutting_down_abandons_only_a_long_checkpoint() {
     drop(store);
     check(&open(&disk).unwrap());
 }
+
+#[test]
+fn checkpoints_count_the_bytes_that_they_write() {
+    let store = open(&new_disk(false)).unwrap();
+    let checkpoint_of = |keys: u32| {
+        let before = store.value_stats().checkpointed_bytes;
+        let mut batch = store.begin().unwrap();
+        for key in (0..keys).map(u32::to_be_bytes) {
+            batch.put(TreeId(0), &key, &[7; 200]).unwrap();
+        }
+        batch.publish(Applied::default()).unwrap();
+        assert_eq!(store.value_stats().checkpointed_bytes, before);
+        store.checkpoint().unwrap();
+        store.value_stats().checkpointed_bytes - before
+    };
+    let of_all = checkpoint_of(50_000);
+    let used = store.stats().used_bytes;
+    assert!(of_all.abs_diff(used) < used / 100, "{of_all} of {used}");
+    let of_one = checkpoint_of(1);
+    assert!((1..of_all / 20).contains(&of_one), "{of_one}");
+}

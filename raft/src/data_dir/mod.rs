@@ -77,6 +77,7 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
     log_dir::check(config, &owner)?;
 
     let files = StoreFiles::of(config);
+    files.check_page_size()?;
     let (mut wal, replayed, store) = match open_with_summary(config, &wal_config, identity, &files)?
     {
         Some(opened) => opened,
@@ -325,7 +326,8 @@ mod tests {
     use std::path::Path;
     use varve_engine::layered::LayeredStore;
 
-    use varve_engine::disk::{Disk, SimDisk};
+    use varve_engine::btree::{self, Btree};
+    use varve_engine::disk::{Disk, OpenMode, SimDisk};
     use varve_engine::engines::memory::Memory;
 
     use super::*;
@@ -359,6 +361,48 @@ mod tests {
         let started = open_after_crash(&owner(true));
         assert_eq!(Some((*started.membership).clone()), owner(true).joined);
         assert_eq!(started.replayed.marker.index, 0);
+    }
+
+    #[test]
+    fn a_store_with_other_pages_is_refused_before_anything_is_written() {
+        let disk = SimDisk::recording();
+        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+        shared.create_dir(Path::new("/data")).unwrap();
+        member_file::write(&disk, Path::new("/data"), &owner(false)).unwrap();
+        let stores = disk.clone();
+        let open = move |path: &Path| {
+            let options = btree::Options { map_bytes: 1 << 26 };
+            Ok(LayeredStore::from(Arc::new(Btree::open(
+                &stores, path, options,
+            )?)))
+        };
+        let config = Config::new("/data", shared, Arc::new(open));
+        let wal_config = WalConfig {
+            prepare_in_background: false,
+            ..WalConfig::default()
+        };
+        let path = super::open(&config, wal_config.clone())
+            .unwrap()
+            .files
+            .path(FIRST_STORE);
+        let file = disk.open(&path, OpenMode::Existing).unwrap();
+        let mut meta = [0; 512];
+        file.read_exact_at(&mut meta, 0).unwrap();
+        let other: u32 = if btree::page::PAGE_BYTES == 8192 {
+            4096
+        } else {
+            8192
+        };
+        meta[12..16].copy_from_slice(&other.to_le_bytes());
+        let crc = crc32c::crc32c(&meta[..508]);
+        meta[508..].copy_from_slice(&crc.to_le_bytes());
+        file.write_at(&meta, 0).unwrap();
+
+        let operations = disk.op_count();
+        let error = super::open(&config, wal_config).err().unwrap();
+        assert!(error.to_string().contains("VARVE_PAGE_KIB"), "{error}");
+        assert!(!error.is_damage());
+        assert_eq!(disk.op_count(), operations);
     }
 
     /// The cluster token may have been random, so the flags cannot reproduce the ids.

@@ -128,6 +128,15 @@ impl StoreFiles {
         self.path(number).with_extension(COPY_EXTENSION)
     }
 
+    /// Fails if a build with another page size wrote the stores. Call this before the log is
+    /// opened, because that changes the log's files.
+    pub(crate) fn check_page_size(&self) -> Result<(), RaftError> {
+        for number in self.numbers()? {
+            btree::check_page_size(&*self.disk, &self.path(number))?;
+        }
+        Ok(())
+    }
+
     /// Opens a store, or creates it.
     pub(crate) fn open(&self, number: u64) -> Result<LayeredStore, RaftError> {
         let path = self.path(number);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use varve_engine::btree;
 use varve_engine::mvcc::Limits;
 use varve_engine::wal::GroupCommit;
 use varve_raft::{InitialCluster, NodeHandle};
@@ -36,7 +37,8 @@ pub(super) fn identity(config: &Config, storage: &Storage, node: &NodeHandle) ->
     }
 }
 
-/// Returns the settings of log and store that are in effect, by the names of their flags.
+/// Returns the settings of log and store that are in effect, by the names of their flags. The page
+/// size has no flag, because the build chooses it.
 fn storage_settings(config: &Config, storage: &Storage) -> Vec<(&'static str, String)> {
     let disk = match storage.disk.name() {
         "uring" if config.disk_auto => "auto",
@@ -52,7 +54,11 @@ fn storage_settings(config: &Config, storage: &Storage) -> Vec<(&'static str, St
     let names = [("engine", config.engine.name()), ("disk", disk)];
     let names = names.map(|(flag, name)| (flag, name.to_owned()));
     let numbers = numbers.map(|(flag, number)| (flag, number.to_string()));
-    names.into_iter().chain(numbers).collect()
+    let mut settings = Vec::from_iter(names.into_iter().chain(numbers));
+    if config.engine.name() == btree::NAME {
+        settings.push(("page-kib", (btree::page::PAGE_BYTES >> 10).to_string()));
+    }
+    settings
 }
 
 pub(super) fn http_settings(config: &Config) -> HttpSettings {

@@ -7,6 +7,7 @@ use serde_json::Value;
 use varve_harness::{Result, warnings};
 
 use super::observations::{self, FIGURES, Figure, Observation};
+use super::plan::{BUILD, Variation};
 use super::{Outcome, Plan, scale};
 use crate::commands::engines::SINGLE_RUN;
 use crate::output::figures::{self, list};
@@ -37,8 +38,9 @@ impl Row {
     }
 }
 
-pub(super) struct Curves<'p> {
-    plan: &'p Plan,
+pub(super) struct Curves {
+    /// The setting on the horizontal axis.
+    varied: Variation,
     rows: Vec<Row>,
     caption: String,
     /// The version of each engine, if the runs measured engines.
@@ -46,9 +48,9 @@ pub(super) struct Curves<'p> {
     warnings: Vec<String>,
 }
 
-impl<'p> Curves<'p> {
+impl Curves {
     /// Reads the JSON of the runs so far.
-    pub(super) fn of(plan: &'p Plan, outcomes: &[Outcome], is_complete: bool) -> Self {
+    pub(super) fn of(plan: &Plan, outcomes: &[Outcome], is_complete: bool) -> Self {
         let mut rows: Vec<Row> = Vec::new();
         let mut common = Vec::new();
         for Outcome { point, document } in outcomes {
@@ -99,7 +101,7 @@ impl<'p> Curves<'p> {
             ));
         }
         Self {
-            plan,
+            varied: page_sizes(plan, outcomes).unwrap_or_else(|| plan.variations[0].clone()),
             rows,
             caption,
             versions,
@@ -112,7 +114,7 @@ impl<'p> Curves<'p> {
         if self.rows.is_empty() {
             return Ok(());
         }
-        let variation = &self.plan.variations[0];
+        let variation = &self.varied;
         let scale = scale::axis(&variation.name, &variation.values);
         let steps = Vec::from_iter(self.rows.iter().map(|it| it.step.clone()).unique());
         if let Some((_, places)) = &scale {
@@ -144,7 +146,7 @@ impl<'p> Curves<'p> {
 
     /// Plots a figure of one step: as curves if there is a `scale`, and otherwise as bars.
     fn plot(&self, rows: &[Row], figure: Figure, scale: Option<&(Axis, Vec<f64>)>) -> Plot {
-        let variation = &self.plan.variations[0];
+        let variation = &self.varied;
         let title = format!("{} by {}", rows[0].step, variation.name);
         let y = Axis::linear(figure.axis);
         let mut plot = match scale {
@@ -169,7 +171,7 @@ impl<'p> Curves<'p> {
     }
 
     fn value_of(&self, row: &Row) -> String {
-        let value = &self.plan.variations[0].values[row.value];
+        let value = &self.varied.values[row.value];
         let remark = if row.fell_behind() {
             " (fell behind)"
         } else {
@@ -181,7 +183,7 @@ impl<'p> Curves<'p> {
     fn table(&self) -> Table {
         let is_known = |figure: &Figure| self.rows.iter().any(|it| it.estimate(*figure).is_some());
         let figures = Vec::from_iter(FIGURES.into_iter().filter(is_known));
-        let name = self.plan.variations[0].name.replace(',', " ");
+        let name = self.varied.name.replace(',', " ");
         let columns = figures.iter().map(|it| it.column).join(",");
         let mut table = Table::new(&format!("step,of,{name}"), &columns);
         for row in &self.rows {
@@ -198,6 +200,25 @@ impl<'p> Curves<'p> {
         }
         table
     }
+}
+
+/// Returns the page sizes that the runs have reported, if the first varied setting is the build and
+/// each build has another size.
+fn page_sizes(plan: &Plan, outcomes: &[Outcome]) -> Option<Variation> {
+    let builds = Some(&plan.variations[0]).filter(|it| it.name == BUILD)?;
+    let of_build = |build| {
+        let mut runs = outcomes.iter();
+        let run = runs.find(|it| plan.points[it.point].values[0] == build)?;
+        Some(observations::page_kib(&run.document)?.to_string())
+    };
+    let values: Vec<_> = (0..builds.values.len())
+        .map(of_build)
+        .collect::<Option<_>>()?;
+    let name = "page size (KiB)".to_owned();
+    values
+        .iter()
+        .all_unique()
+        .then_some(Variation { name, values })
 }
 
 /// Says what the points of the plots and their error bars are.
@@ -334,6 +355,27 @@ mod tests {
             csv.contains("\"btree, btree:gc_pace=4\",2,31,30,32,"),
             "{csv}"
         );
+    }
+
+    #[test]
+    fn builds_are_plotted_over_the_page_sizes_that_they_report_if_these_differ() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("varve-bench"), "").unwrap();
+        let builds = format!("build={0},{0}/.", folder.path().display());
+        let plan = plan("load", &[&builds], 1).unwrap();
+        let varied = |node_kib: &str| {
+            let documents = [
+                json!({"trials": [{"outcome": {"engine": {"page_kib": 16}}}]}),
+                json!({"runs": [{"node_settings": {"page-kib": node_kib}}]}),
+            ];
+            let outcomes = documents.into_iter().enumerate();
+            let outcomes = outcomes.map(|(point, document)| Outcome { point, document });
+            Curves::of(&plan, &Vec::from_iter(outcomes), true).varied
+        };
+        assert_eq!(varied("4").name, "page size (KiB)");
+        assert_eq!(varied("4").values, ["16", "4"]);
+        assert_eq!(varied("16").name, "build");
+        assert_eq!(varied("4 or 8").name, "build");
     }
 
     #[test]

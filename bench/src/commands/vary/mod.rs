@@ -34,8 +34,9 @@ const PLOTS: &str = "varve-plots";
 /// Returns the flag `--vary`.
 pub(crate) fn flag() -> clap::Arg {
     let help = "Run the command for each value of a flag (batch=10,100), a property (skew=0.5,0.99), a node's \
-        flag (varve:wal-group-kib=4,64) or an engine's setting (btree:gc_pace=3,12), and plot the results \
-        against it, into --plots or varve-plots. Each further --vary gives a curve for each of its values";
+        flag (varve:wal-group-kib=4,64), an engine's setting (btree:gc_pace=3,12) or the folder of the programs \
+        (build=old,new), and plot the results against it, into --plots or varve-plots. \
+        Each further --vary gives a curve for each of its values";
     clap::Arg::new("vary")
         .long("vary")
         .value_name("NAME=LIST")
@@ -119,7 +120,10 @@ impl Experiment {
         plots: &Path,
     ) -> Result<Value> {
         let mut label = self.plan.label(point, 0);
-        let mut command = child::this_program()?;
+        let mut command = match &self.plan.points[point].program {
+            Some(program) => child::build_at(program),
+            None => child::this_program()?,
+        };
         if self.plan.repeats > 1 {
             label += &format!(",repeat={}", repeat + 1);
             command.env(child::ONE_OF_REPEATS, "1");
@@ -161,11 +165,8 @@ impl Experiment {
 
 /// Runs a command to completion. Forwards an interrupt, and lets the command clean up.
 async fn finish(command: &mut std::process::Command) -> Result<std::process::ExitStatus> {
-    let mut running = Running(
-        command
-            .spawn()
-            .map_err(Error::io("run", Path::new("this program")))?,
-    );
+    let spawned = command.spawn();
+    let mut running = Running(spawned.map_err(Error::io("run", Path::new(command.get_program())))?);
     let status = unless_interrupted(child::wait(&mut running.0)).await;
     if let Err(Error::Interrupted) = status {
         let pid = rustix::process::Pid::from_child(&running.0);

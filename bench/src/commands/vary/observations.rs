@@ -1,5 +1,6 @@
 //! Reads the figures that `--vary` plots from the JSON of a run.
 
+use itertools::Itertools;
 use serde_json::Value;
 
 use crate::output::figures::{list, number, text};
@@ -26,8 +27,15 @@ const WRITTEN: Figure = figure("written", "written/byte", "write amplification")
 const SPACE: Figure = figure("space", "MB on disk", "MB on the disk");
 const GROUP: Figure = figure("group", "writes/sync", "writes per sync of the log");
 const SYNCS: Figure = figure("syncs", "syncs/s", "syncs of the log per second");
+const CHECKPOINT: Figure = figure(
+    "checkpoint",
+    "checkpoint B/op",
+    "bytes of checkpoints for an operation",
+);
 /// All figures, in the order of their columns.
-pub(super) const FIGURES: [Figure; 8] = [RATE, P99, BATCH_P99, CPU, WRITTEN, SPACE, GROUP, SYNCS];
+pub(super) const FIGURES: [Figure; 9] = [
+    RATE, P99, BATCH_P99, CPU, WRITTEN, SPACE, GROUP, SYNCS, CHECKPOINT,
+];
 
 /// The steps of `engines` that time single reads, apart from the mixes.
 const READ_STEPS: [&str; 3] = ["get", "scan", "old_get"];
@@ -60,6 +68,15 @@ pub(super) fn read(document: &Value) -> Vec<Observation> {
     trials
         .chain(results.map(|run| of_run(run, is_sweep)))
         .collect()
+}
+
+/// Returns the page size in KiB that the B+trees in a file of results have reported, if they agree.
+pub(super) fn page_kib(document: &Value) -> Option<u64> {
+    let of_engine = |trial: &Value| trial["outcome"]["engine"]["page_kib"].as_u64();
+    let of_nodes = |run: &Value| text(&run["node_settings"]["page-kib"]).parse().ok();
+    let engines = list(&document["trials"]).iter().filter_map(of_engine);
+    let nodes = list(&document["runs"]).iter().filter_map(of_nodes);
+    engines.chain(nodes).all_equal_value().ok()
 }
 
 /// Returns the observations of a trial of `engines` or `replay`.
@@ -137,6 +154,7 @@ fn of_run(run: &Value, is_sweep: bool) -> Observation {
             (CPU, number(&run["cpu_us_per_op"])),
             (GROUP, number(&run["costs"]["writes_per_sync"])),
             (SYNCS, number(&run["costs"]["syncs_per_sec"])),
+            (CHECKPOINT, number(&run["costs"]["checkpoint_bytes_per_op"])),
         ],
         fell_behind: rate > 0.0 && run["keeps_up"] != true,
     }

@@ -1,6 +1,7 @@
 //! The plan of an experiment: its *points*, which are all combinations of the varied values, their
 //! command lines, and the order in which they run.
 
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use clap::ArgAction;
@@ -14,6 +15,8 @@ use crate::workload::description::{Class, Description};
 
 /// The most points of an experiment. More would take days, so they are probably a mistake.
 const MAX_POINTS: usize = 10_000;
+/// The name of the setting whose values are folders with other builds of the programs.
+pub(super) const BUILD: &str = "build";
 
 /// A setting that `--vary` changes, and the values to try.
 #[derive(Debug, Clone)]
@@ -87,11 +90,21 @@ impl Variation {
             line.push(format!("--property={name}={value}"));
         } else {
             return refuse(
-                "name a flag that takes a value, a property, varve:FLAG, etcd:FLAG or ENGINE:SETTING",
+                "name a flag that takes a value, a property, varve:FLAG, etcd:FLAG, ENGINE:SETTING or build",
             );
         }
         Ok(line)
     }
+}
+
+/// Returns the path of this program in the folder of another build. Fails if it is missing.
+fn program_in(folder: &str) -> Result<PathBuf> {
+    let program = Path::new(folder).join(env!("CARGO_PKG_NAME"));
+    let rule = format!(
+        "--vary {BUILD}: {} does not exist: copy the programs of each build into a folder of its own",
+        program.display()
+    );
+    require(program.is_file(), &rule).map(|()| program)
 }
 
 /// One combination of the varied values.
@@ -100,6 +113,8 @@ pub(crate) struct Point {
     pub(super) values: Vec<usize>,
     /// The command line of one repeat, without the flags of its output.
     pub(crate) line: Vec<String>,
+    /// The program that runs the command line, if it is not this one.
+    pub(super) program: Option<PathBuf>,
 }
 
 pub(crate) struct Plan {
@@ -140,10 +155,20 @@ impl Plan {
         }
         let point = |values: Vec<usize>| {
             let mut line = common.clone();
+            let mut program = None;
             for (variation, value) in variations.iter().zip(&values) {
-                line = variation.set(command, line, &variation.values[*value])?;
+                let value = &variation.values[*value];
+                if variation.name == BUILD {
+                    program = Some(program_in(value)?);
+                } else {
+                    line = variation.set(command, line, value)?;
+                }
             }
-            Ok(Point { values, line })
+            Ok(Point {
+                values,
+                line,
+                program,
+            })
         };
         let combinations = counts.map(|count| 0..count).multi_cartesian_product();
         Ok(Self {

@@ -5,6 +5,7 @@ mod cache_hints;
 mod memory_lock;
 mod misses;
 mod old_entries;
+mod other_page_size;
 mod page_bits;
 mod page_file;
 mod published_states;
@@ -16,6 +17,7 @@ mod zeroes;
 
 pub(super) use self::cache_hints::{PAGE_LINES, SLOT_LINES, prefetch_cells};
 pub(super) use self::memory_lock::MemoryLock;
+pub(super) use self::other_page_size::check_page_size;
 pub(super) use self::page_file::{
     BatchToken, Claim, FileCut, LENGTH_UNIT_PAGES, PageFile, damaged, disk_error,
 };

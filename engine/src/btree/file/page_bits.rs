@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::btree::page::{Extent, PageNumber};
 
-/// Number of 64-bit words in each lazily allocated part of the bitmap: enough for 1 GiB of pages.
+/// Number of 64-bit words in each lazily allocated part of the bitmap: enough for 1 GiB of 4 KiB pages.
 const PART_WORDS: usize = 4096;
 
 /// A bitmap with one bit per page. Each part of it is allocated when its first bit is set. All

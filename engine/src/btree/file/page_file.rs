@@ -37,8 +37,9 @@ use crate::btree::page::{
     TreePage, extent_of, run_pages,
 };
 use crate::btree::value_log::{Appender, Segment, Updates};
-use crate::disk::{Disk, DiskError, File, Map};
+use crate::disk::{BLOCK_BYTES, Disk, DiskError, File, Map};
 use crate::mutations::{Mutation, is_on};
+use crate::page_size::pages_for;
 use crate::threads::{Mutex, MutexGuard, lock};
 use crate::tuning::{LOG_ROOM_DIVISOR, MAX_LOG_ROOM_BYTES, MIN_LOG_ROOM_BYTES};
 
@@ -47,7 +48,7 @@ const MIN_MAP_BYTES: usize = 4 << 20;
 /// Maximum size of a store's mapping, and so of its file: the address space of a process.
 const MAX_MAP_BYTES: usize = 1 << 47;
 /// Granularity of the file's length, in pages: 64 KiB, the largest OS page size.
-pub(crate) const LENGTH_UNIT_PAGES: u64 = 16;
+pub(crate) const LENGTH_UNIT_PAGES: u64 = pages_for(64 << 10);
 
 /// The mapped file.
 #[derive(Debug)]
@@ -83,7 +84,7 @@ pub(crate) struct PageFile {
     pub(crate) shared_disk: Option<Arc<dyn Disk>>,
     /// The table of value-log segments as it was when the store was opened.
     pub(crate) opened_segments: Arc<[Segment]>,
-    /// The 16-page regions of the file (page number / 16) for which the kernel was asked to split its large
+    /// The [groups](PageNumber::group) of pages for which the kernel was asked to split its large
     /// page-cache folio since the last checkpoint. This avoids asking twice.
     split_groups: Mutex<FxHashSet<usize>>,
     /// Numbers of the pages that were found corrupt after their first use. Reading one fails until it is
@@ -243,10 +244,14 @@ impl PageFile {
             .map_err(disk_error)?;
         // If an earlier release wrote the file, or the disk was full, the file may end in the
         // middle of an OS page. Before Linux 6.13, ext4 loses writes to the new part of that page
-        // unless they cause a page fault, so the page is unmapped.
-        if !end.is_multiple_of(LENGTH_UNIT_PAGES) && !is_on(Mutation::GrowsInsidePage) {
+        // unless they cause a page fault, so the page is unmapped. With large tree pages, the file
+        // may also have a part of page `end`.
+        let may_end_inside = !end.is_multiple_of(LENGTH_UNIT_PAGES) || PAGE_BYTES > BLOCK_BYTES;
+        if may_end_inside && !is_on(Mutation::GrowsInsidePage) {
             let last_page = ((end - 1) * bytes) as usize;
-            self.map.load().unmap_for_write_back(last_page, PAGE_BYTES);
+            self.map
+                .load()
+                .unmap_for_write_back(last_page, 2 * PAGE_BYTES);
         }
         self.end.store(new_end, Ordering::Release);
         Ok(())
@@ -463,7 +468,7 @@ impl PageFile {
     }
 
     pub(super) fn is_resident(&self, number: PageNumber) -> bool {
-        number.0 >= self.end() || self.map.load().is_resident(number.offset() as usize)
+        number.0 >= self.end() || self.absent_bytes(Extent::one(number)) == 0
     }
 
     #[inline]
@@ -505,6 +510,10 @@ impl PageFile {
 
     fn checked_as_it_is(&self, number: PageNumber) -> Result<&TreePage> {
         self.check_condemned(number)?;
+        // A page fault reads only one of the kernel's pages, and the checksum needs all of them.
+        if PAGE_BYTES > BLOCK_BYTES && number.0 < self.end() {
+            self.request(Extent::one(number));
+        }
         let page = self.check(number, false);
         let page = page.map_err(|what| self.damaged(number, what))?;
         if page.birth() > self.opened {

@@ -8,13 +8,14 @@ use super::view::StateView;
 use crate::btree::page::{
     Extent, MAX_DEPTH, PAGE_BYTES, PageNumber, Place, SEGMENT_PAGES, extent_of,
 };
+use crate::page_size::pages_for;
 use crate::tuning::WARM_UP_BLIND_PAGE_TIME;
 
 /// Maximum number of pages of values that are read from the disk at a time: 32 MiB. With little
 /// memory, more would be evicted before they are used.
-const MAX_FETCHED_PAGES: u64 = 8192;
+const MAX_FETCHED_PAGES: u64 = pages_for(32 << 20);
 /// Maximum number of adjacent pages that are merged into one read: 128 KiB, which any disk takes.
-const JOINED_PAGES: u64 = 32;
+const JOINED_PAGES: u64 = pages_for(128 << 10);
 
 impl PageFile {
     /// Sets whether a value's whole segment is read ahead of it.
@@ -90,7 +91,7 @@ impl StateView<'_> {
     pub(crate) fn fetch(&self, extent: Extent) -> bool {
         let is_absent = self.lacks(extent);
         if is_absent && self.misses().is_warming() {
-            // During a warm-up, reads whole 16-page groups. A single page would cost one I/O
+            // During a warm-up, reads whole groups. A single page would cost one I/O
             // operation too, and would split one of the warm-up's reads in two.
             let first = extent_of(extent.page.group()).page;
             self.will_need(

@@ -25,6 +25,7 @@ use crate::btree::space::{FreeMap, NewPages, ZONE_PAGES};
 use crate::btree::store::{LastCheckpoint, NAME, TreeStore};
 use crate::btree::value_log::Segment;
 use crate::mutations::{Mutation, is_on};
+use crate::page_size::pages_for;
 use crate::threads;
 use crate::tuning::{CLOSING_CHECKPOINT_ZONES, WRITE_BACK_LONGEST_PAUSE, WRITE_BACK_STEP_ZONES};
 
@@ -126,6 +127,8 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
         segments,
         copies: Arc::clone(&free_map.copies),
     });
+    let written_pages = new_pages.count + map_pages.len() as u64 + META_PAGES;
+    store.space().count_checkpointed(written_pages);
     adopt(store, &mut last, LastCheckpoint { meta, free_map });
     drop(pin);
     store.recycle();
@@ -229,7 +232,7 @@ fn fill_checksums(
     without_checksum: &[u64],
     is_cold: bool,
 ) -> Result<()> {
-    const WINDOW_WORDS: usize = 16; // 1024 pages, 4 MiB
+    const WINDOW_WORDS: usize = pages_for(4 << 20) as usize / 64;
     for (window, words) in without_checksum.chunks(WINDOW_WORDS).enumerate() {
         let first = (window * WINDOW_WORDS * 64) as u64;
         let pages = || bits_of(words).map(|page| PageNumber(first + page));
@@ -259,7 +262,7 @@ fn write_back(store: &TreeStore, new_pages: &NewPages, free_map: &FreeMap) -> Re
         let before = std::mem::replace(&mut seen, store.space().logged_pages());
         let (first, pages) = take_step(&mut left, seen.saturating_sub(before));
         let started = Instant::now();
-        // Writes only the 16-page groups that this checkpoint uses. The others are free, or hold
+        // Writes only the groups that this checkpoint uses. The others are free, or hold
         // newer pages that would change again before a checkpoint needs them.
         let is_needed = |group: &Extent| group.iter().any(|page| free_map.is_used(page));
         let extents = Extent {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | both blank, nothing after them | a new store is created |
 //! | both blank, but pages after them | error: damaged |
+//! | written by a build with another page size | error: page size |
 //! | one written by another version | error: version |
 //! | at least one valid | the one with the higher sequence number counts |
 //! | none valid, at least one damaged | error: damaged |
@@ -29,7 +30,7 @@ use super::batch::WriteBatch;
 use super::checkpoint::copy_meta;
 use super::recount::Recount;
 use crate::backend::{BackendError, Result};
-use crate::btree::file::{BatchToken, PageFile, damaged, disk_error};
+use crate::btree::file::{BatchToken, PageFile, check_page_size, damaged, disk_error};
 use crate::btree::page::{
     self, ChunkWords, FoundMeta, META_PAGES, Meta, PAGE_BYTES, PageNumber, is_in,
 };
@@ -39,9 +40,10 @@ use crate::btree::store::{LastCheckpoint, TreeStore};
 use crate::btree::thresholds::Thresholds;
 use crate::disk::{self, AlignedBuf, Disk, File, OpenMode};
 use crate::mutations::{Mutation, is_on};
+use crate::page_size::pages_for;
 
 /// Initial size of a new store's file, in pages.
-const NEW_PAGES: u64 = 64;
+const NEW_PAGES: u64 = pages_for(256 << 10);
 
 /// Options for opening a store.
 #[derive(Debug, Clone, Copy)]
@@ -276,6 +278,9 @@ fn read_meta(file: &dyn File, page: PageNumber) -> Result<FoundMeta> {
 
 /// Returns the meta page to open the store from, or `None` if a new store must be created.
 fn choose(file: &dyn File, found: &[FoundMeta; 2]) -> Result<Option<Meta>> {
+    if FoundMeta::newest(found).is_none() {
+        check_page_size(file)?;
+    }
     for found in found {
         // A meta page of another format version fails the open even if the other page is valid,
         // because the valid page may be outdated.

@@ -187,7 +187,7 @@ impl Warmer {
             .take_while(|_| !self.is_ended.load(Relaxed) && !self.store.is_hurried())
     }
 
-    /// Returns the adjacent 16-page groups of one step that are in use, including the value
+    /// Returns the adjacent groups of one step that are in use, including the value
     /// segments if `has_values`.
     fn used_groups(&self, first: PageNumber, has_values: bool) -> Vec<Extent> {
         let space = self.store.space();

@@ -9,11 +9,14 @@ use std::sync::Arc;
 
 use super::header::BODY_BYTES;
 use super::numbers::PageNumber;
+use super::position::SEGMENT_PAGES;
 
 /// Number of 64-bit words in one page of the free-space bitmap.
 pub(crate) const CHUNK_WORDS: usize = BODY_BYTES / 8;
 /// Number of file pages that one page of the free-space bitmap covers.
 pub(crate) const CHUNK_PAGES: u64 = CHUNK_WORDS as u64 * 64;
+/// The result of [`Bitmap::of_group`] if all pages of the group are free.
+pub(crate) const WHOLE_GROUP: u64 = (1 << SEGMENT_PAGES) - 1;
 
 pub(crate) type ChunkWords = [u64; CHUNK_WORDS];
 
@@ -69,9 +72,10 @@ impl Bitmap {
         word.is_some_and(|word| word >> (page % 64) & 1 == 1)
     }
 
-    /// Returns the bits of the 16 pages that start at page `16 * group`.
-    pub(crate) fn sixteen(&self, group: u64) -> u16 {
-        (self.words[(group / 4) as usize] >> (group % 4 * 16)) as u16
+    /// Returns the bits of the [`SEGMENT_PAGES`] pages of a group.
+    pub(crate) fn of_group(&self, group: u64) -> u64 {
+        let first = group * SEGMENT_PAGES;
+        self.words[(first / 64) as usize] >> (first % 64) & WHOLE_GROUP
     }
 
     /// Adds or removes a page. Returns whether that changed the set.

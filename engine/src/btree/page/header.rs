@@ -29,9 +29,9 @@ use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
 use super::numbers::{PageNumber, StateNumber};
 use crate::backend::TreeId;
+pub use crate::page_size::PAGE_BYTES;
+use crate::page_size::PAGE_SIZES;
 
-/// Bytes of a page.
-pub const PAGE_BYTES: usize = 4096;
 /// Bytes of the header of every page.
 pub const HEADER_BYTES: usize = 32;
 /// Size in bytes of an entry in a page's slot array. It holds the first four bytes of the key after the
@@ -44,9 +44,10 @@ pub(crate) const BODY_BYTES: usize = PAGE_BYTES - HEADER_BYTES;
 pub const MAX_KEY_BYTES: usize = 1928;
 /// The longest value. Its length must fit 32 bits.
 pub const MAX_VALUE_BYTES: usize = 1 << 30;
-/// Maximum bytes of key and payload in one cell of a page. It keeps a cell within half a page, so that an
-/// overfull page can always be split in two.
-pub const MAX_INLINE_ENTRY_BYTES: usize = BODY_BYTES / 2 - SLOT_BYTES - CELL_LENGTH_BYTES;
+/// Maximum bytes of key and payload in one cell of a page. It keeps a cell within half of the smallest
+/// page, so that an overfull page can always be split in two.
+pub const MAX_INLINE_ENTRY_BYTES: usize =
+    (PAGE_SIZES[0] - HEADER_BYTES) / 2 - SLOT_BYTES - CELL_LENGTH_BYTES;
 /// Bytes of the length field at the start of a cell.
 const CELL_LENGTH_BYTES: usize = 2;
 

@@ -140,6 +140,16 @@ impl Meta {
         bytes
     }
 
+    /// Returns the page size that the first sector of a meta page records, or `None` unless the
+    /// sector is intact and of a known version.
+    pub(crate) fn recorded_page_bytes(sector: &[u8; SECTOR_BYTES]) -> Option<usize> {
+        let u32_at = |at: usize| u32::from_le_bytes(sector.as_chunks().0[at / 4]);
+        let is_known = sector.starts_with(&MAGIC)
+            && u32_at(CRC) == crc32c::crc32c(&sector[..CRC])
+            && (OLDEST_VERSION..=VERSION).contains(&u32_at(8));
+        is_known.then(|| u32_at(12) as usize)
+    }
+
     pub(crate) fn decode(bytes: &[u8; PAGE_BYTES], page: PageNumber) -> FoundMeta {
         let has_second_sector = bytes[SECTOR_BYTES..].starts_with(&MAGIC);
         let own = if has_second_sector {

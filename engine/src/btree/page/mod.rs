@@ -20,7 +20,7 @@ mod state;
 mod validate;
 
 pub(super) use self::bitmap::{
-    Bitmap, CHUNK_PAGES, CHUNK_WORDS, ChunkWords, bits_of, has, is_in, set_used,
+    Bitmap, CHUNK_PAGES, CHUNK_WORDS, ChunkWords, WHOLE_GROUP, bits_of, has, is_in, set_used,
 };
 pub(super) use self::branch::{Child, Delta, minus, plus};
 pub(super) use self::cells::Cells;

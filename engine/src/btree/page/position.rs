@@ -4,10 +4,11 @@ use super::entry::CHECKSUM_BYTES;
 use super::extent::Extent;
 use super::header::PAGE_BYTES;
 use super::numbers::PageNumber;
+use crate::page_size::pages_for;
 
+pub(crate) const SEGMENT_BYTES: u64 = 64 << 10;
 /// Size of a value-log segment, in pages. Its first page number is a multiple of this.
-pub(crate) const SEGMENT_PAGES: u64 = 16;
-pub(crate) const SEGMENT_BYTES: u64 = SEGMENT_PAGES * PAGE_BYTES as u64;
+pub(crate) const SEGMENT_PAGES: u64 = pages_for(SEGMENT_BYTES);
 /// Maximum bytes of values in a value segment.
 pub(crate) const SEGMENT_CAPACITY: usize = u16::MAX as usize;
 /// Maximum length in bytes of a value in the value log. A longer one gets contiguous overflow pages.

@@ -2,7 +2,8 @@
 //!
 //! A CRC is linear, so the difference between the stored and the computed checksum depends only on
 //! the flipped bits. In a page, each bit has a difference of its own, and no two flipped bits give
-//! one of these. Larger damage does so once in 131,072 cases, so the caller verifies the result.
+//! one of these. Larger damage to a page of 4 KiB does so once in 131,072 cases, so the caller verifies
+//! the result.
 
 use super::survey::read;
 use crate::btree::page::{

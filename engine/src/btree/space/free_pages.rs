@@ -1,8 +1,8 @@
-//! The set of free pages, and the 16-page *groups* that are free enough to hold a value segment.
+//! The set of free pages, and the *groups* of 64 KiB that are free enough to hold a value segment.
 //!
 //! Single pages come from partly used groups first, so that whole ones stay for segments.
 
-use crate::btree::page::{Bitmap, Extent, PageNumber, SEGMENT_PAGES, extent_of};
+use crate::btree::page::{Bitmap, Extent, PageNumber, SEGMENT_PAGES, WHOLE_GROUP, extent_of};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FreePages {
@@ -37,7 +37,7 @@ impl FreePages {
         self.partial.count() > 0
     }
 
-    /// Returns whether a completely free 16-page group ends before page `limit`.
+    /// Returns whether a completely free group ends before page `limit`.
     pub(crate) fn has_group_before(&self, limit: PageNumber) -> bool {
         self.whole.has_before(limit.group() as u64)
     }
@@ -49,9 +49,9 @@ impl FreePages {
             debug_assert!(has_changed, "page {page} was freed or allocated twice");
         }
         for group in extent.page.0 / SEGMENT_PAGES..extent.end().0.div_ceil(SEGMENT_PAGES) {
-            let free = self.pages.sixteen(group);
-            self.partial.set(group, free != 0 && free != u16::MAX);
-            self.whole.set(group, free == u16::MAX);
+            let free = self.pages.of_group(group);
+            self.partial.set(group, free != 0 && free != WHOLE_GROUP);
+            self.whole.set(group, free == WHOLE_GROUP);
         }
         extent
     }
@@ -59,7 +59,7 @@ impl FreePages {
     /// Allocates a page, which lies before page `cut` if `cut` is set.
     pub(crate) fn take_page(&mut self, cut: Option<PageNumber>) -> Option<Extent> {
         let first =
-            |group| group * SEGMENT_PAGES + u64::from(self.pages.sixteen(group).trailing_zeros());
+            |group| group * SEGMENT_PAGES + u64::from(self.pages.of_group(group).trailing_zeros());
         let is_before_cut = |page: &u64| cut.is_none_or(|cut| *page < cut.0);
         let page = self.partial.lowest().map(first).filter(is_before_cut);
         let page = page.or_else(|| self.pages.lowest())?;
@@ -72,7 +72,7 @@ impl FreePages {
         Some(self.set(Extent { page, pages }, false))
     }
 
-    /// Allocates the lowest completely free 16-page group, if it ends before page `limit`.
+    /// Allocates the lowest completely free group, if it ends before page `limit`.
     pub(crate) fn take_group(&mut self, limit: PageNumber) -> Option<Extent> {
         let extent = extent_of(self.whole.lowest()? as usize);
         (extent.end() <= limit).then(|| self.set(extent, false))
@@ -112,13 +112,20 @@ mod tests {
     }
 
     #[test]
-    fn a_single_page_is_taken_from_a_wholly_free_16_page_group_only_as_a_last_resort() {
-        let mut free = with((16..48).chain([100, 101]));
-        assert_eq!(page(free.take_page(None)), Some(100));
-        assert_eq!(page(free.take_page(Some(PageNumber(101)))), Some(16));
-        assert_eq!(free.take_group(PageNumber(47)), None);
-        assert_eq!(page(free.take_group(PageNumber(48))), Some(32));
-        assert_eq!((free.take_group(PageNumber(END)), free.count()), (None, 16));
+    fn a_single_page_is_taken_from_a_wholly_free_group_only_as_a_last_resort() {
+        const GROUP: u64 = SEGMENT_PAGES;
+        let mut free = with((GROUP..3 * GROUP).chain([101, 102]));
+        assert_eq!(page(free.take_page(None)), Some(101));
+        assert_eq!(page(free.take_page(Some(PageNumber(102)))), Some(GROUP));
+        assert_eq!(free.take_group(PageNumber(3 * GROUP - 1)), None);
+        assert_eq!(
+            page(free.take_group(PageNumber(3 * GROUP))),
+            Some(2 * GROUP)
+        );
+        assert_eq!(
+            (free.take_group(PageNumber(END)), free.count()),
+            (None, GROUP)
+        );
     }
 
     #[test]

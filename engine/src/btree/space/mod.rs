@@ -36,6 +36,7 @@ use super::value_log::{Appender, GarbageCollection, Segment, Segments};
 use crate::backend::names::BTREE;
 use crate::backend::{BackendError, Result, ValueStats};
 use crate::mutations::{Mutation, is_on};
+use crate::page_size::{PAGE_BYTES, pages_for};
 use crate::tuning::{GROWTH_DIVISOR, MAX_GROWTH_PAGES, MIN_GROWTH_PAGES};
 
 pub(super) use self::erasure::{Holders, Sweep};
@@ -117,7 +118,7 @@ pub(crate) struct NewPages {
 }
 
 /// The pages of a *zone*, the smallest part of the file that a checkpoint writes back at once: 1 MiB.
-pub(crate) const ZONE_PAGES: u64 = 256;
+pub(crate) const ZONE_PAGES: u64 = pages_for(1 << 20);
 
 impl NewPages {
     fn add(&mut self, extent: Extent) {
@@ -483,6 +484,11 @@ impl Space {
             *word |= more;
         }
         self.new_pages.count += new_pages.count;
+    }
+
+    /// Notes that a checkpoint has written `pages`.
+    pub(crate) fn count_checkpointed(&mut self, pages: u64) {
+        self.value_stats.checkpointed_bytes += pages * PAGE_BYTES as u64;
     }
 
     pub(crate) fn is_live(&self, page: PageNumber) -> bool {

@@ -47,7 +47,7 @@ impl Space {
         self.is_worth_a_vacuum(behind_the_cut + VACUUM_SLACK_PAGES)
     }
 
-    /// Returns whether the file cannot grow, has too few completely free 16-page groups for its
+    /// Returns whether the file cannot grow, has too few completely free groups for its
     /// reserve, and has scattered free pages that a vacuum could consolidate.
     fn is_too_scattered(&self) -> bool {
         self.lacks_room
@@ -98,7 +98,7 @@ impl Space {
     }
 
     /// Returns the page at which a vacuum could truncate the file. The value segments after that
-    /// page need completely free 16-page groups before it.
+    /// page need completely free groups before it.
     pub(super) fn cut_for(&self, extent: VacuumExtent) -> PageNumber {
         let lowest = self.lowest_cut(extent);
         let is_empty = |group: &u64| {

@@ -1,7 +1,7 @@
 //! The reserve: free space that is held back, so that a store on a full disk can still delete data.
 //! This module also starts and paces the value-log GC, which needs most of the reserve.
 //!
-//! | allocation for | 16-page groups that must stay free | pages that must stay free, in groups or not |
+//! | allocation for | groups that must stay free | pages that must stay free, in groups or not |
 //! |---|---|---|
 //! | log entries | those for the next GC (half as many when allocating single pages), and those for one more batch | those for a deletion and a checkpoint |
 //! | log entries that may use the reserve | an eighth of those for the next GC | those for a checkpoint |
@@ -22,34 +22,34 @@ impl Space {
         self.end - self.free.count()
     }
 
-    /// Returns how many 16-page groups are reserved for the write batch that finds the disk full.
+    /// Returns how many groups are reserved for the write batch that finds the disk full.
     /// That batch may already be in the log, and would otherwise block the deletions after it.
     fn batch_groups(&self) -> u64 {
         let most = RESERVED_BATCH_PAGES.min(self.used_pages() / 16);
         self.largest_batch_pages.min(most) / SEGMENT_PAGES
     }
 
-    /// Returns how many 16-page groups are reserved for the next value-log GC.
+    /// Returns how many groups are reserved for the next value-log GC.
     pub(super) fn standing_groups(&self) -> u64 {
         let segments = self.segments.count;
         (segments / 4).min(16 + segments / 64)
     }
 
-    /// Returns the 16-page groups that the running GC still needs for values.
+    /// Returns the groups that the running GC still needs for values.
     pub(super) fn gc_groups(&self) -> u64 {
         self.gc.as_ref().map_or(0, |gc| {
             gc.reserved_segments.saturating_sub(self.taken_by_gc)
         })
     }
 
-    /// Returns the 16-page groups that must stay free when new values are written.
+    /// Returns the groups that must stay free when new values are written.
     pub(super) fn reserved_groups(&self) -> u64 {
         let standing = self.standing_groups();
         let gc = standing.max(self.gc_groups() + standing / 2);
         gc + u64::from(self.gc.is_some()) + self.batch_groups()
     }
 
-    /// Returns the 16-page groups that must stay free when a value segment or an overflow run is
+    /// Returns the groups that must stay free when a value segment or an overflow run is
     /// allocated.
     pub(super) fn groups_kept_from_values(&self, claim: Claim) -> u64 {
         match claim {
@@ -58,7 +58,7 @@ impl Space {
         }
     }
 
-    /// Returns the 16-page groups that must stay free when a single page is allocated.
+    /// Returns the groups that must stay free when a single page is allocated.
     pub(super) fn groups_kept_from_pages(&self, claim: Claim) -> u64 {
         let kept = match claim {
             Claim::Entries => self.standing_groups() / 2 + self.batch_groups(),
@@ -69,7 +69,7 @@ impl Space {
     }
 
     /// Returns the pages that must stay free after an allocation for `claim`, whether they form
-    /// 16-page groups or not.
+    /// groups or not.
     pub(super) fn kept_pages(&self, claim: Claim) -> u64 {
         // A checkpoint needs pages for the free-space bitmap, the table of value segments, and the
         // directory.

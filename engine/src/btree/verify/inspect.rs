@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::backend::{Applied, BackendError, MAX_TREES, Result, Sums};
-use crate::btree::file::{damaged, disk_error};
+use crate::btree::file::{check_page_size, damaged, disk_error};
 use crate::btree::page::{
     self, BODY_BYTES, Bitmap, CHUNK_PAGES, FoundMeta, Kind, MAX_DEPTH, META_PAGES, Meta,
     OverflowRef, PAGE_BYTES, PageLink, PageNumber, Place, SEGMENT_PAGES, TreePage, extent_of,
@@ -178,9 +178,10 @@ impl Inspector {
     /// [`FrozenDisk`](crate::disk::frozen::FrozenDisk).
     ///
     /// # Errors
-    /// `Io` if the file cannot be read.
+    /// `Io` if the file cannot be read, and `PageSize` if a build with other pages wrote it.
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self> {
         let file = disk.open(path, OpenMode::Existing).map_err(disk_error)?;
+        check_page_size(&*file)?;
         let pages = file.len().map_err(disk_error)? / PAGE_BYTES as u64;
         Ok(Self { file, pages })
     }

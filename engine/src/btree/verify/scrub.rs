@@ -32,9 +32,10 @@ use crate::btree::scrub_position::ScrubPosition;
 use crate::btree::store::{LastCheckpoint, TreeStore};
 use crate::btree::value_log::Segment;
 use crate::disk::AlignedBuf;
+use crate::page_size::pages_for;
 
 /// Maximum number of a value's overflow pages that the scrubber reads at a time.
-const RUN_PART_PAGES: u64 = 64;
+const RUN_PART_PAGES: u64 = pages_for(256 << 10);
 
 const CHANGED_IN_MEMORY: &str =
     "is intact on the disk, but has changed in memory: test the memory of this machine";

@@ -377,7 +377,7 @@ fn must_move(goal: &Goal, place: Place) -> bool {
         }
         (Goal::EmptyEnd(cut), Place::Run(_)) => place.pages().end() > *cut,
         (Goal::GatherPages(cut), Place::Run(run)) => {
-            run.page >= *cut && run.pages() < SEGMENT_PAGES / 2
+            run.page >= *cut && run.pages() < (SEGMENT_PAGES / 2).max(2)
         }
         _ => false,
     }

@@ -39,6 +39,8 @@ pub(super) fn storage(page: &mut Page, service: &Service) {
             "Bytes of overwritten and deleted values awaiting garbage collection.";
         counter "varve_store_moved_bytes_total" = values.moved_bytes,
             "Bytes of values rewritten by garbage collection or a vacuum.";
+        counter "varve_store_checkpointed_bytes_total" = values.checkpointed_bytes,
+            "Bytes of pages and values written by checkpoints, including the moved values.";
         counter "varve_store_updates_in_place_total" = values.updates_in_place,
             "Puts applied in place, without copying a leaf page.";
         counter "varve_store_deltas_total" = values.deltas,
