@@ -40,6 +40,8 @@ pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a benchmark client keeps trying to connect to a server before the run fails.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a generator waits for the first line of another one.
+pub(crate) const GENERATOR_GREETING_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The backoff after a lost connection or a refused operation.
 pub(crate) const RETRY_BACKOFF: Duration = Duration::from_millis(20);

@@ -1,17 +1,21 @@
 //! The command `load`.
 
+use std::sync::Arc;
+
 use clap::Args;
 use serde_json::json;
 use varve_harness::Result;
+use varve_harness::interrupt::unless_interrupted;
 
 use crate::drivers::system::{System, TargetKind};
+use crate::generator::team::{Team, TeamArgs};
 use crate::output::results::OutputArgs;
 use crate::output::summary;
 use crate::runs::cluster::SpawnArgs;
 use crate::runs::runner::Runner;
 use crate::runs::series::{Series, Site};
 use crate::runs::sides::{self, Side, TurnArgs};
-use crate::usage::require;
+use crate::usage::{name_of, require};
 use crate::workload::description::OpMix;
 use crate::workload::properties::WorkloadArgs;
 use crate::workload::shape::LoadShape;
@@ -37,6 +41,8 @@ pub(crate) struct LoadArgs {
     nodes: Option<usize>,
     #[command(flatten)]
     turns: TurnArgs,
+    #[command(flatten)]
+    team: TeamArgs,
     #[command(flatten)]
     pub(crate) shape: LoadShape,
     #[command(flatten)]
@@ -64,12 +70,20 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<bool> {
     )?;
     let spawn = args.nodes.map(|_| &args.spawn);
     let nodes = args.nodes.unwrap_or(args.endpoints.len());
+    let team = unless_interrupted(meet_others(args, system.target)).await?;
     let site = match spawn {
         Some(spawn) => Site::Fresh(spawn.find(system)?, nodes),
-        None => Site::Running(system.target, args.endpoints.clone()),
+        None => Site::Running(system.target, args.endpoints.clone(), team.clone()),
     };
     let mut runner = Runner::of_load(spawn, &args.output, shape, nodes)?;
     summary::print_mixes(shape, &args.op);
+    if let Some(team) = team {
+        let prefixes = team.prefixes.join(", ");
+        println!(
+            "That is the load of each generator ({prefixes}). The results are those of all together."
+        );
+        runner.document["parameters"]["generators"] = json!(team.prefixes);
+    }
     runner.document["parameters"]["target"] = json!(system.target.name());
     runner.document["parameters"]["spawned"] = json!(spawn.is_some());
     let loads = args.op.iter().map(|op| (*op, shape.clone())).collect();
@@ -89,4 +103,24 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<bool> {
         }
     }
     runner.finish()
+}
+
+/// Connects to the other generators, if the flags name any. Fails unless their results can be merged.
+async fn meet_others(args: &LoadArgs, target: TargetKind) -> Result<Option<Arc<Team>>> {
+    let Some(mut team) = Team::meet(&args.team).await? else {
+        return Ok(None);
+    };
+    let shape = &args.shape;
+    let mut settings = summary::parameters(shape);
+    for own in ["prefix", "threads", "seed"] {
+        settings[own].take();
+    }
+    settings["system"] = json!(target.name());
+    settings["endpoints"] = json!(args.endpoints);
+    settings["protocol"] = json!(name_of(shape.protocol));
+    settings["op"] = args.op.iter().copied().map(name_of).collect();
+    settings["repeats"] = json!(args.turns.repeats);
+    settings["no_verify"] = json!(shape.no_verify);
+    team.agree(shape.prefix.to_string(), settings).await?;
+    Ok(Some(Arc::new(team)))
 }

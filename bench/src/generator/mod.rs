@@ -1,13 +1,14 @@
 //! The load generator.
 //!
 //! A phase of load runs on a few threads. Each has a single-threaded runtime and its share of the
-//! connections, so operations need no locks. The threads start together, and their results are
+//! connections. The threads share only the ledger. They start together, and their results are
 //! merged at the end.
 //!
 //! [`progress`] displays a phase's progress, and [`verify`] reads every key back after the last
-//! phase.
+//! phase. A [`team`] joins the generators of several hosts.
 
 pub(crate) mod progress;
+pub(crate) mod team;
 pub(crate) mod verify;
 
 use std::cell::RefCell;
@@ -18,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use tokio::runtime::Builder;
-use tokio::sync::{Barrier, oneshot};
+use tokio::sync::{Barrier, SetOnce, oneshot};
 use tokio::task::{JoinSet, LocalSet};
 use varve_harness::{Error, Result};
 
@@ -31,19 +32,25 @@ use crate::tuning::{
 };
 use crate::workload::choice::{KnownKeys, Workload, seed_of};
 use crate::workload::counts::Counts;
-use crate::workload::description::{Class, OpMix};
+use crate::workload::description::OpMix;
 use crate::workload::ledger::Ledger;
 use crate::workload::operation::OpKind;
 use crate::workload::pace::{OpPace, Schedule, TimeWindow};
 use crate::workload::shape::LoadShape;
 use crate::workload::slots::{ClientSlot, OpPlan, Worker};
 use progress::Total;
+use team::Team;
 
 /// The stop flag, start time and progress counters that the threads of a load phase share.
 #[derive(Debug, Default)]
 pub(crate) struct Control {
     /// Whether the load generator's threads were asked to end the current phase early.
     stop: AtomicBool,
+    /// Whether the load waits for [`Control::release`].
+    is_held: bool,
+    /// Set once all threads have opened their connections.
+    connected: SetOnce<()>,
+    released: SetOnce<()>,
     /// The time at which the load began, shared by all threads.
     pub(crate) start: OnceLock<Instant>,
     /// Successful operations, for the progress display.
@@ -56,6 +63,19 @@ impl Control {
     /// Stops the phase early.
     pub(crate) fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
+        self.release();
+    }
+
+    fn release(&self) {
+        let _ = self.released.set(());
+    }
+
+    /// Returns once the load may begin. The caller has seen all threads connect.
+    async fn await_release(&self) {
+        let _ = self.connected.set(());
+        if self.is_held {
+            self.released.wait().await;
+        }
     }
 
     /// Returns the numbers of successful and of failed operations so far.
@@ -132,7 +152,32 @@ impl LoadPhase {
         }
     }
 
-    /// Runs the phase. Merges the threads' ledgers into `memory` and returns their counts.
+    /// Runs the phase like [`Self::show`], at the same time as the other generators of `team`.
+    /// Returns the merged counts of all of them.
+    pub(crate) async fn show_with(
+        mut self,
+        team: &Team,
+        label: &str,
+        memory: &mut Memory,
+    ) -> Result<Counts> {
+        self.control = Arc::new(Control {
+            is_held: true,
+            ..Control::default()
+        });
+        let start_together = async {
+            self.control.connected.wait().await;
+            team.wait_for_all().await?;
+            self.control.release();
+            Ok(())
+        };
+        let (own, ()) = tokio::try_join!(self.show(label, memory), start_together)?;
+        let mut all = team.exchange(&own).await?;
+        let mut merged: Counts = all.remove(0);
+        all.into_iter().for_each(|counts| merged.merge(counts));
+        Ok(merged)
+    }
+
+    /// Runs the phase, and returns the merged counts of its threads.
     pub(crate) async fn run(&self, memory: &mut Memory) -> Result<Counts> {
         let _stop = StopOnDrop(&self.control);
         let barrier = Arc::new(Barrier::new(self.shape.threads()));
@@ -152,7 +197,7 @@ impl LoadPhase {
         let mut merged: Option<Counts> = None;
         for receive in results {
             let worker = receive.await.map_err(|_| thread_died())??;
-            memory.ledger.merge(&worker.ledger);
+            memory.ledger.catch_up(&worker.ledger);
             memory.sequence = memory.sequence.max(worker.sequence);
             match &mut merged {
                 Some(counts) => counts.merge(worker.counts),
@@ -182,7 +227,7 @@ impl LoadPhase {
     /// Creates the worker state of a load generator thread, with its share of the keys.
     fn worker(&self, thread: usize, memory: &Memory) -> Worker {
         let shape = &self.shape;
-        let ledger = memory.ledger.for_worker();
+        let ledger = memory.ledger.clone();
         let own = thread as u64;
         let threads = shape.threads() as u64;
         let edge = |part| (u64::from(ledger.end()) * part / threads) as u32;
@@ -204,8 +249,6 @@ impl LoadPhase {
         worker.counts.trace = matches!(self.work, Work::Trace).then(Vec::new);
         worker.is_paced = shape.rate > 0.0;
         worker.operations_left = self.operations().map(|count| (count + own) / threads);
-        worker.ledger.has_unknown_deletions =
-            threads > 1 && shape.properties.common().has(Class::Delete);
         worker
     }
 
@@ -236,6 +279,7 @@ impl LoadPhase {
         let opened = opened.inspect_err(|_| self.control.stop());
         // A thread that failed must wait as well, or the others would never start.
         barrier.wait().await;
+        self.control.await_release().await;
         let shape = &self.shape;
         let start = *self.control.start.get_or_init(Instant::now);
         let is_timed = matches!(

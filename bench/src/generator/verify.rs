@@ -20,8 +20,9 @@ use crate::drivers::system::TargetKind;
 use crate::drivers::{Admin, Chore};
 use crate::tuning::VERIFY_PAGE_TIMEOUT;
 use crate::workload::choice::KnownKeys;
+use crate::workload::key_table::KeyRecord;
 use crate::workload::keys::{KeySpace, keys_end};
-use crate::workload::ledger::{DELETION, KeyRecord, Ledger};
+use crate::workload::ledger::{DELETION, Ledger};
 use crate::workload::value::{self, ValueSize};
 
 /// Target size in bytes of each range response while all keys are read back for verification.
@@ -152,12 +153,12 @@ impl Checker<'_> {
         let Some(key) = self.ledger.space().number(&kv.key) else {
             return;
         };
-        let Some(record) = self.ledger.records().get(key as usize) else {
+        let Some(record) = self.ledger.record(key) else {
             return;
         };
         self.absent_until(Some(key));
         self.next = self.ledger.space().after(key, self.ledger.end());
-        self.present(key, kv, record, self.baseline.version(key));
+        self.present(key, kv, &record, self.baseline.version(key));
     }
 
     /// Checks that no expected key is missing after the member's last key, and that its revision
@@ -178,7 +179,7 @@ impl Checker<'_> {
     fn absent_until(&mut self, last: Option<u32>) {
         let ledger = self.ledger;
         for key in ledger.space().between(self.next, last, ledger.end()) {
-            let record = ledger.records()[key as usize];
+            let record = ledger.record(key).unwrap_or_default();
             let is_in_doubt = ledger.may_be_deleted(key) && record.issued > record.acknowledged;
             if let known @ 1.. = record.known_revision
                 && record.known_sequence != DELETION

@@ -1,6 +1,8 @@
 //! A series of loads on one system, and its comparison with others: the steps of `load`, `compare` and
 //! `kubernetes`.
 
+use std::sync::Arc;
+
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use itertools::Itertools;
@@ -10,6 +12,7 @@ use varve_harness::warnings::warn;
 use varve_harness::{Error, Result};
 
 use crate::drivers::system::{Program, TargetKind};
+use crate::generator::team::Team;
 use crate::output::figures;
 use crate::output::summary::Run;
 use crate::output::table::grouped;
@@ -52,8 +55,8 @@ pub(crate) fn compared(ops: &[OpMix], shape: &LoadShape, latency: bool) -> Vec<L
 pub(crate) enum Site {
     /// A fresh cluster with this number of nodes.
     Fresh(Program, usize),
-    /// A running cluster with these endpoints.
-    Running(TargetKind, Vec<String>),
+    /// A running cluster with these endpoints, and the other generators that load it.
+    Running(TargetKind, Vec<String>, Option<Arc<Team>>),
 }
 
 /// The results of one system.
@@ -88,10 +91,12 @@ impl Series {
                 let cluster = runner.start(program, *nodes).await?;
                 (LoadSession::alone(&cluster, shape).await?, Some(cluster))
             }
-            Site::Running(target, endpoints) => (
-                LoadSession::open(*target, endpoints.clone(), shape, false).await?,
-                None,
-            ),
+            Site::Running(target, endpoints, team) => {
+                let mut session =
+                    LoadSession::open(*target, endpoints.clone(), shape, false).await?;
+                session.team.clone_from(team);
+                (session, None)
+            }
         };
         self.measure_in(runner, session, cluster, loads)
             .boxed_local()
@@ -203,6 +208,8 @@ impl Series {
     ) -> Result<(Run, Counts)> {
         let is_txn = op == OpMix::Txn;
         let only_writes = is_txn || !shape.describe(op).needs_keys();
+        // The metrics must cover the measured load of all generators, and nothing else of theirs.
+        session.wait_for_team().await?;
         let before = read_metrics(session, cluster.as_ref()).await?;
         let cpu_before = cluster.as_ref().map_or(0, Cluster::cpu_nanos);
         let meter = Meter::start(cluster.as_ref());
@@ -214,6 +221,7 @@ impl Series {
             run.cpu_us_per_op = Some(micros / counts.completed.max(1) as f64);
         }
         let after = read_metrics(session, cluster.as_ref()).await?;
+        session.wait_for_team().await?;
         run.node_settings = node_settings::reported(&after);
         run.costs = meter.costs(&before, &after, &counts);
         if only_writes && !before.is_empty() && !after.is_empty() {
@@ -221,7 +229,7 @@ impl Series {
                 |(after, before)| Ok(LogCounters::of(after)?.since(LogCounters::of(before)?));
             self.logs.push(LogActivity {
                 op,
-                clients: shape.clients,
+                clients: run.clients,
                 // The log has the values of a transaction in compressed form.
                 least_value_size: if is_txn { 0 } else { shape.value_size.least },
                 puts: counts.completed - counts.conflicts,

@@ -2,6 +2,7 @@
 //! back.
 
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::FutureExt;
@@ -10,6 +11,7 @@ use varve_harness::{Error, Result};
 
 use crate::drivers::system::TargetKind;
 use crate::drivers::{Admin, Chore, REVISION, leader};
+use crate::generator::team::Team;
 use crate::generator::verify::{Baseline, Verification, verify};
 use crate::generator::{LoadPhase, Memory, Work};
 use crate::output::summary::{self, Run};
@@ -41,6 +43,8 @@ pub(crate) struct LoadSession {
     /// The number of incorrect responses, such as stale or damaged values, in all load phases of this
     /// session.
     violations: u64,
+    /// The connections to the other generators of this load, if there are any.
+    pub(crate) team: Option<Arc<Team>>,
 }
 
 impl LoadSession {
@@ -84,6 +88,7 @@ impl LoadSession {
             is_filled: false,
             violations: 0,
             is_only_writer,
+            team: None,
         })
     }
 
@@ -143,9 +148,11 @@ impl LoadSession {
         let target = self.target;
         let member = self.members[0].clone();
         let name = name_of(op);
+        let compacts = self.team.as_deref().is_none_or(Team::is_first);
+        let compact_every = shape.compact_every.filter(|_| compacts);
         tokio::select! {
             counts = self.phase(Work::Measure(op), shape, &name) => counts,
-            Err(error) = keep_compacting(target, &member, shape.compact_every) => Err(error),
+            Err(error) = keep_compacting(target, &member, compact_every) => Err(error),
         }
     }
 
@@ -174,9 +181,18 @@ impl LoadSession {
         join_all(self.loaded.iter().map(leads)).await
     }
 
+    /// Waits for the other generators, if there are any.
+    pub(crate) async fn wait_for_team(&self) -> Result<()> {
+        match &self.team {
+            Some(team) => team.wait_for_all().await,
+            None => Ok(()),
+        }
+    }
+
     /// Returns the summary of a measurement of this cluster.
     pub(crate) fn run(&self, op: OpMix, shape: &LoadShape, counts: &Counts) -> Run {
-        Run::new(self.name, self.members.len(), op, shape, counts)
+        let whole = shape.times(self.team.as_deref().map_or(1, Team::size));
+        Run::new(self.name, self.members.len(), op, &whole, counts)
     }
 
     /// Records the timing of puts and gets at the rate of `shape` while `job` runs. Operations that
@@ -225,8 +241,16 @@ impl LoadSession {
     }
 
     /// Reads every key back unless the flags say not to, and prints the result. Returns whether every
-    /// answer of the session was right, and no acknowledged write is missing.
+    /// answer of the session was right, and no acknowledged write is missing, for all generators.
     pub(crate) async fn verify(&mut self, label: &str, shape: &LoadShape) -> Result<bool> {
+        let is_right = self.verify_own_keys(label, shape).await?;
+        match &self.team {
+            Some(team) => Ok(!team.exchange(&is_right).await?.contains(&false)),
+            None => Ok(is_right),
+        }
+    }
+
+    async fn verify_own_keys(&mut self, label: &str, shape: &LoadShape) -> Result<bool> {
         if shape.no_verify {
             return Ok(self.violations == 0);
         }
@@ -269,7 +293,13 @@ impl LoadSession {
     async fn phase(&mut self, work: Work, shape: &LoadShape, label: &str) -> Result<Counts> {
         let phase = LoadPhase::new(self.target, &self.loaded, shape, work);
         let label = format!("{} {label}", self.name);
-        let counts = phase.show(&label, &mut self.memory).boxed_local().await?;
+        let memory = &mut self.memory;
+        let counts = match (&self.team, &phase.work) {
+            (Some(team), Work::Measure(_)) => {
+                phase.show_with(team, &label, memory).boxed_local().await?
+            }
+            _ => phase.show(&label, memory).boxed_local().await?,
+        };
         summary::print_trouble(&label, &counts);
         self.violations += counts.violations;
         Ok(counts)

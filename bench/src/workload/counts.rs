@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use serde::{Deserialize, Serialize};
 
+use super::packed::{self, LONGEST};
 use super::timeline::Timeline;
 
 /// Maximum number of distinct error messages, and of examples of violations, that are kept.
@@ -26,10 +28,11 @@ pub(crate) struct Sample {
 }
 
 /// The answers of one member.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct MemberCounts {
     /// Latencies, in nanoseconds, of this member's measured operations, including those without an
     /// answer at the end.
+    #[serde(with = "packed")]
     pub(crate) latency: Histogram<u64>,
     /// Successful answers in the measured time.
     pub(crate) measured: u64,
@@ -41,9 +44,10 @@ pub(crate) struct MemberCounts {
 }
 
 /// Counters of one worker, or of several after [`Counts::merge`].
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Counts {
     /// Latencies, in nanoseconds, of the measured operations, including those without an answer at the end.
+    #[serde(with = "packed")]
     pub(crate) latency: Histogram<u64>,
     /// The measured time, if the phase ended early because it had made all its operations.
     pub(crate) time: Option<Duration>,
@@ -74,12 +78,12 @@ pub(crate) struct Counts {
     /// Descriptions of the first wrong answers.
     pub(crate) examples: Vec<String>,
     /// A timing sample for each single operation, or `None` if this load collects only aggregates.
+    #[serde(skip)]
     pub(crate) trace: Option<Vec<Sample>>,
 }
 
 /// Returns an empty histogram of nanoseconds.
 pub(crate) fn latency_histogram() -> Histogram<u64> {
-    const LONGEST: Duration = Duration::from_secs(600);
     Histogram::new_with_bounds(1, LONGEST.as_nanos() as u64, 3).expect("constant bounds are valid")
 }
 
@@ -108,7 +112,7 @@ impl Counts {
         100.0 * self.conflicts as f64 / self.completed.max(1) as f64
     }
 
-    /// Adds the counters of another worker.
+    /// Adds the counters of another worker, or of another generator.
     pub(crate) fn merge(&mut self, other: Self) {
         self.latency
             .add(other.latency)

@@ -97,7 +97,9 @@ pub(crate) enum Distribution {
 }
 
 /// The kinds of operations of a workload.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub(crate) enum Class {
     Read,
     Update,

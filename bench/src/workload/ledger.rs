@@ -4,42 +4,45 @@
 //! than their sequence numbers or their acknowledgements. Only revisions show the store's order:
 //! the answer to a put has the revision of that put, and later reads show it as the key's mod
 //! revision.
+//!
+//! All threads of a generator share the ledger. So a read must not be older than any answer that the
+//! generator got before, on whichever thread.
 
-use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::SeqCst;
 
 use super::choice::KnownKeys;
+use super::key_table::{KeyRecord, KeyTable, SharedRecord};
 use super::keys::KeySpace;
 
 /// The sequence number that stands for a deletion.
 pub(crate) const DELETION: u64 = u64::MAX;
 
-/// The ledger's entry for one key.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct KeyRecord {
-    /// The highest revision of this key that a put's answer or a read has shown. A later linearizable read
-    /// must not return an older one.
-    pub(crate) known_revision: i64,
-    /// The load generator's sequence number of the newest write of this key that was acknowledged or read.
-    pub(crate) known_sequence: u64,
-    /// The number of writes of this key that were sent.
-    pub(crate) issued: u32,
-    /// The number of writes of this key that were acknowledged.
-    pub(crate) acknowledged: u32,
-}
-
 /// The newest known write of each key, against which answers are checked. The keys of `--keys` come
-/// first, then the inserted keys.
+/// first, then the inserted keys. Clones share the records.
 #[derive(Debug, Clone)]
 pub(crate) struct Ledger {
-    records: Vec<KeyRecord>,
+    shared: Arc<Shared>,
     space: KeySpace,
-    acknowledged_end: u32,
-    /// The keys for which a deletion was sent.
-    deleted: HashSet<u32>,
-    /// Whether other threads send deletions, of which this copy of the ledger knows nothing.
-    pub(crate) has_unknown_deletions: bool,
-    /// The newest known revision of any key.
+    /// The newest revision of any key that this clone has seen. Each write raises it, so threads
+    /// would contend for a shared one.
     newest_revision: i64,
+}
+
+#[derive(Debug)]
+struct Shared {
+    records: KeyTable,
+    end: AtomicU32,
+    acknowledged_end: AtomicU32,
+}
+
+/// Raises `end` beyond `key`. Reads first, because most keys lie below it.
+#[inline]
+fn extend(end: &AtomicU32, key: u32) {
+    if key >= end.load(SeqCst) {
+        end.fetch_max(key.saturating_add(1), SeqCst);
+    }
 }
 
 impl KnownKeys for Ledger {
@@ -48,11 +51,11 @@ impl KnownKeys for Ledger {
     }
 
     fn end(&self) -> u32 {
-        self.records.len() as u32
+        self.shared.end.load(SeqCst)
     }
 
     fn acknowledged_end(&self) -> u32 {
-        self.acknowledged_end
+        self.shared.acknowledged_end.load(SeqCst)
     }
 
     fn has(&self, key: u32) -> bool {
@@ -60,8 +63,7 @@ impl KnownKeys for Ledger {
     }
 
     fn known_revision(&self, key: u32) -> i64 {
-        let record = self.records.get(key as usize);
-        record.map_or(0, |record| record.known_revision)
+        self.find(key).map_or(0, SharedRecord::known_revision)
     }
 }
 
@@ -77,67 +79,57 @@ impl Ledger {
     }
 
     pub(crate) fn of(space: KeySpace) -> Self {
+        let shared = Shared {
+            records: KeyTable::new(space.initial_keys),
+            end: space.initial_keys.into(),
+            acknowledged_end: space.initial_keys.into(),
+        };
         Self {
-            records: vec![KeyRecord::default(); space.initial_keys as usize],
+            shared: Arc::new(shared),
             space,
-            acknowledged_end: space.initial_keys,
-            deleted: HashSet::new(),
-            has_unknown_deletions: false,
             newest_revision: 0,
         }
     }
 
-    /// Notes that a deletion was sent.
-    pub(crate) fn deletion_issued(&mut self, key: u32) {
-        self.issued(key);
-        self.deleted.insert(key);
+    #[inline]
+    fn find(&self, key: u32) -> Option<&SharedRecord> {
+        (key < self.end()).then(|| self.shared.records.get(key))
     }
 
-    /// Returns whether a deletion of `key` may ever have been sent.
+    /// Returns the record of a key, or `None` beyond the last key that was sent.
+    pub(crate) fn record(&self, key: u32) -> Option<KeyRecord> {
+        self.find(key).map(SharedRecord::copy)
+    }
+
+    /// Notes that a deletion is about to be sent.
+    pub(crate) fn deletion_issued(&self, key: u32) {
+        self.issued(key);
+        self.shared
+            .records
+            .get(key)
+            .may_be_deleted
+            .store(true, SeqCst);
+    }
+
+    /// Returns whether a deletion of `key` was ever sent.
     pub(crate) fn may_be_deleted(&self, key: u32) -> bool {
-        self.has_unknown_deletions || self.deleted.contains(&key)
+        self.find(key)
+            .is_some_and(|it| it.may_be_deleted.load(SeqCst))
     }
 
     pub(crate) fn newest_revision(&self) -> i64 {
         self.newest_revision
     }
 
-    pub(crate) fn records(&self) -> &[KeyRecord] {
-        &self.records
-    }
-
-    /// Returns a copy for a worker. It has no counts, so that [`Ledger::merge`] adds only the
-    /// worker's own.
-    pub(crate) fn for_worker(&self) -> Self {
-        let mut copy = self.clone();
-        for record in &mut copy.records {
-            record.issued = 0;
-            record.acknowledged = 0;
-        }
-        copy
-    }
-
-    /// Adds the writes and reads of a worker.
-    pub(crate) fn merge(&mut self, other: &Self) {
-        if other.end() > self.end() {
-            self.grow(other.records.len());
-        }
-        self.newest_revision = self.newest_revision.max(other.newest_revision);
-        self.acknowledged_end = self.acknowledged_end.max(other.acknowledged_end);
-        self.deleted.extend(&other.deleted);
-        for (mine, theirs) in self.records.iter_mut().zip(&other.records) {
-            if theirs.known_revision > mine.known_revision {
-                mine.known_revision = theirs.known_revision;
-                mine.known_sequence = theirs.known_sequence;
-            }
-            mine.issued += theirs.issued;
-            mine.acknowledged += theirs.acknowledged;
-        }
+    /// Takes over the newest revision that a clone has seen.
+    pub(crate) fn catch_up(&mut self, clone: &Self) {
+        self.newest_revision = self.newest_revision.max(clone.newest_revision);
     }
 
     /// Returns the number of puts that were sent, and the number that were acknowledged.
     pub(crate) fn totals(&self) -> (u64, u64) {
-        self.records.iter().fold((0, 0), |(issued, acked), record| {
+        let records = (0..self.end()).filter_map(|key| self.record(key));
+        records.fold((0, 0), |(issued, acked), record| {
             (
                 issued + u64::from(record.issued),
                 acked + u64::from(record.acknowledged),
@@ -145,28 +137,25 @@ impl Ledger {
         })
     }
 
-    /// Notes that a put was sent.
+    /// Notes that a put is about to be sent.
     #[inline]
-    pub(crate) fn issued(&mut self, key: u32) {
-        if key >= self.end() {
-            self.grow(key as usize + 1);
-        }
-        self.records[key as usize].issued += 1;
+    pub(crate) fn issued(&self, key: u32) {
+        extend(&self.shared.end, key);
+        self.shared.records.get(key).issued.fetch_add(1, SeqCst);
     }
 
     /// Records that a write changed nothing: its compare failed, or it deleted an absent key.
-    pub(crate) fn rejected(&mut self, key: u32) {
-        self.records[key as usize].issued -= 1;
+    pub(crate) fn rejected(&self, key: u32) {
+        self.shared.records.get(key).issued.fetch_sub(1, SeqCst);
     }
 
-    fn count_acknowledged(&mut self, key: u32) {
-        self.records[key as usize].acknowledged += 1;
-        self.acknowledged_end = self.acknowledged_end.max(key + 1);
-    }
-
-    #[cold]
-    fn grow(&mut self, keys: usize) {
-        self.records.resize(keys, KeyRecord::default());
+    fn count_acknowledged(&self, key: u32) {
+        self.shared
+            .records
+            .get(key)
+            .acknowledged
+            .fetch_add(1, SeqCst);
+        extend(&self.shared.acknowledged_end, key);
     }
 
     /// Notes that the put with this sequence number was acknowledged at `revision`. Fails if
@@ -185,10 +174,9 @@ impl Ledger {
     }
 
     /// Notes that a put was acknowledged by a system without revisions.
-    pub(crate) fn exists(&mut self, key: u32) {
+    pub(crate) fn exists(&self, key: u32) {
         self.count_acknowledged(key);
-        let record = &mut self.records[key as usize];
-        record.known_revision = record.known_revision.max(1);
+        self.shared.records.get(key).observe_existence();
     }
 
     /// Notes that `revision` has the value of the write with this sequence number. Fails if that
@@ -199,18 +187,11 @@ impl Ledger {
         revision: i64,
         sequence: u64,
     ) -> Result<(), String> {
-        let record = &mut self.records[key as usize];
-        if revision > record.known_revision {
-            record.known_revision = revision;
-            record.known_sequence = sequence;
-            self.newest_revision = self.newest_revision.max(revision);
-        } else if revision == record.known_revision && sequence != record.known_sequence {
-            return Err(format!(
-                "revision {revision} belongs to write {sequence} and to write {}",
-                record.known_sequence
-            ));
-        }
-        Ok(())
+        self.newest_revision = self.newest_revision.max(revision);
+        let observed = self.shared.records.get(key).observe(revision, sequence);
+        observed.map_err(|known| {
+            format!("revision {revision} belongs to write {sequence} and to write {known}")
+        })
     }
 }
 
@@ -224,7 +205,7 @@ mod tests {
         ledger.acknowledged(1, 9, 50).unwrap();
         ledger.acknowledged(1, 7, 60).unwrap();
         assert_eq!(ledger.known_revision(1), 9);
-        assert_eq!(ledger.records()[1].known_sequence, 50);
+        assert_eq!(ledger.record(1).unwrap().known_sequence, 50);
         assert!(
             ledger.acknowledged(1, 9, 70).is_err(),
             "two at one revision"
@@ -233,31 +214,40 @@ mod tests {
     }
 
     #[test]
-    fn merging_worker_ledgers_counts_each_write_once() {
-        let mut ledger = Ledger::new(1);
-        ledger.issued(0);
-        ledger.acknowledged(0, 2, 1).unwrap();
-        let mut one = ledger.for_worker();
-        let two = ledger.for_worker();
-        one.issued(0);
-        one.acknowledged(0, 3, 2).unwrap();
-        ledger.merge(&one);
-        ledger.merge(&two);
-        assert_eq!(ledger.totals(), (2, 2));
-        assert_eq!(ledger.known_revision(0), 3);
+    fn threads_share_one_record_of_each_key_and_each_write_counts_once() {
+        const THREADS: u64 = 4;
+        const WRITES: u64 = 10_000;
+        let ledger = Ledger::new(1);
+        let write = |thread| {
+            let mut own = ledger.clone();
+            for sequence in (1..=WRITES).map(|number| number * THREADS - thread) {
+                own.issued(0);
+                own.acknowledged(0, sequence as i64, sequence).unwrap();
+                let known = own.record(0).unwrap();
+                assert_eq!(known.known_sequence, known.known_revision as u64);
+            }
+        };
+        std::thread::scope(|scope| {
+            for thread in 0..THREADS {
+                scope.spawn(move || write(thread));
+            }
+        });
+        assert_eq!(ledger.totals(), (THREADS * WRITES, THREADS * WRITES));
+        assert_eq!(ledger.known_revision(0), (THREADS * WRITES) as i64);
+        ledger.clone().deletion_issued(0);
+        assert!(ledger.may_be_deleted(0));
     }
 
     #[test]
     fn an_inserted_key_is_expected_to_exist_only_after_its_put_is_acknowledged() {
         let mut ledger = Ledger::new(2);
-        let mut one = ledger.for_worker();
-        let mut two = ledger.for_worker();
+        let mut one = ledger.clone();
+        let two = ledger.clone();
         one.issued(4);
         assert!(one.has(1) && !one.has(4));
         one.acknowledged(4, 9, 1).unwrap();
         two.issued(3);
-        ledger.merge(&one);
-        ledger.merge(&two);
+        ledger.catch_up(&one);
         assert_eq!(
             [2, 3, 4, 5].map(|key| ledger.has(key)),
             [false, false, true, false]

@@ -4,10 +4,12 @@
 //! - [`shape`] has the flags of a load, and [`description`] its mix, which [`properties`] may change.
 //! - [`choice`] picks the operations and their [`keys`], and [`pace`] their times. [`open_loop`]
 //!   sends calls at a fixed rate while faults are injected.
-//! - [`slots`] has the clients of a thread. [`counts`] and [`timeline`] keep their latencies.
+//! - [`slots`] has the clients of a thread. [`counts`] and [`timeline`] keep their latencies,
+//!   partly in [`packed`] form.
 //! - [`value`] makes values that prove which write they belong to, and [`ledger`] keeps the newest
-//!   known write of each key. Every answer is checked against both. [`range`] checks the keys of a
-//!   long answer, and [`deliveries`] the events of watchers. [`corpus`] has real values.
+//!   known write of each key, in a [`key_table`]. Every answer is checked against both. [`range`]
+//!   checks the keys of a long answer, and [`deliveries`] the events of watchers. [`corpus`] has
+//!   real values.
 
 pub(crate) mod choice;
 pub(crate) mod corpus;
@@ -15,11 +17,13 @@ pub(crate) mod counts;
 pub(crate) mod deliveries;
 pub(crate) mod description;
 mod key_ranges;
+pub(crate) mod key_table;
 pub(crate) mod keys;
 pub(crate) mod ledger;
 pub(crate) mod open_loop;
 pub(crate) mod operation;
 pub(crate) mod pace;
+mod packed;
 pub(crate) mod properties;
 mod range;
 mod ranks;

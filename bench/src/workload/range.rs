@@ -42,8 +42,8 @@ impl Rest {
         let Some(key) = space.number(key) else {
             return Ok(None);
         };
-        // Check the order by sort position, because other threads insert keys that this ledger does
-        // not have.
+        // Check the order by sort position, because other clients insert keys while the answer
+        // arrives.
         let place = space.place(key);
         if place < self.least_place {
             return Err(format!("key {key} is out of order"));

@@ -203,6 +203,17 @@ impl LoadShape {
         format!("{mixes:?} {flags:?}")
     }
 
+    /// Returns the load of several generators that each have this one.
+    pub(crate) fn times(&self, generators: usize) -> Self {
+        Self {
+            clients: self.clients * generators,
+            conns: self.conns * generators,
+            keys: self.keys.saturating_mul(generators as u32),
+            rate: self.rate * generators as f64,
+            ..self.clone()
+        }
+    }
+
     /// Returns the key space of the load. Fails if the key length is too short for the number of
     /// keys.
     pub(crate) fn key_space(&self) -> Result<KeySpace> {

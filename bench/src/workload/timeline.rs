@@ -7,12 +7,14 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use hdrhistogram::Histogram;
+use hdrhistogram::serialization::V2DeflateSerializer;
 use hdrhistogram::serialization::interval_log::IntervalLogWriterBuilder;
-use hdrhistogram::serialization::{Deserializer, Serializer, V2DeflateSerializer, V2Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::counts::latency_histogram;
 use super::description::Class;
 use super::pace::TimeWindow;
+use super::packed::Packed;
 use crate::tuning::COUNTED_INTERVAL;
 
 /// Maximum number of intervals in a timeline of unknown length. At this number, adjacent intervals
@@ -20,22 +22,22 @@ use crate::tuning::COUNTED_INTERVAL;
 const MAX_COUNTED_INTERVALS: u32 = 200;
 
 /// The latencies of one kind of operation in one interval on one thread.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 struct ThreadLatencies {
     class: Class,
     interval: u32,
-    packed: Vec<u8>,
+    packed: Packed,
 }
 
 /// The latencies of a phase.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Timeline {
     start: Option<SystemTime>,
     pub(crate) step: Duration,
     intervals: u32,
     parts: Vec<ThreadLatencies>,
     /// The waiting times of operations that had no answer by the end of the last interval.
-    overdue: Vec<(Class, Histogram<u64>)>,
+    overdue: Vec<(Class, Packed)>,
 }
 
 impl Timeline {
@@ -69,11 +71,11 @@ impl Timeline {
 
     /// Returns the waiting times of the operations that were still unanswered after the last
     /// interval.
-    pub(crate) fn overdue(&self, class: Class) -> impl Iterator<Item = &Histogram<u64>> {
+    pub(crate) fn overdue(&self, class: Class) -> impl Iterator<Item = Histogram<u64>> {
         self.overdue
             .iter()
             .filter(move |it| it.0 == class)
-            .map(|it| &it.1)
+            .map(|it| it.1.unpack())
     }
 
     /// Returns a histogram for each interval, also for those without an answer.
@@ -83,9 +85,7 @@ impl Timeline {
             let is_wanted =
                 |part: &&ThreadLatencies| part.class == class && part.interval == interval;
             for part in self.parts.iter().filter(is_wanted) {
-                let one = Deserializer::new().deserialize(&mut &part.packed[..]);
-                let one: Histogram<u64> = one.expect("the recorder packed it");
-                all.add(one).expect("all histograms have the same bounds");
+                all += part.packed.unpack();
             }
             all
         })
@@ -124,8 +124,30 @@ pub(super) struct Recorder {
     interval_end: Instant,
     /// Whether the phase ends after a number of operations, so that its length is not known.
     is_counted: bool,
-    open: [Histogram<u64>; Class::ALL.len()],
-    overdue: [Histogram<u64>; Class::ALL.len()],
+    open: ByClass,
+    overdue: ByClass,
+}
+
+/// A histogram for each kind of operation. Each takes 250 KB, so it is made at its first use.
+#[derive(Debug, Default)]
+struct ByClass([Option<Histogram<u64>>; Class::ALL.len()]);
+
+impl ByClass {
+    #[inline]
+    fn of(&mut self, class: Class) -> &mut Histogram<u64> {
+        self.0[class as usize].get_or_insert_with(latency_histogram)
+    }
+
+    /// Empties the histograms, and returns those that had values.
+    fn take(&mut self) -> impl Iterator<Item = (Class, Packed)> {
+        let all = Class::ALL.into_iter().zip(&mut self.0);
+        all.filter_map(|(class, histogram)| {
+            let histogram = histogram.as_mut().filter(|it| !it.is_empty())?;
+            let packed = Packed::of(histogram);
+            histogram.reset();
+            Some((class, packed))
+        })
+    }
 }
 
 impl Recorder {
@@ -147,8 +169,8 @@ impl Recorder {
             },
             interval: 0,
             interval_end: window.measure_from + step,
-            open: Class::ALL.map(|_| latency_histogram()),
-            overdue: Class::ALL.map(|_| latency_histogram()),
+            open: ByClass::default(),
+            overdue: ByClass::default(),
             is_counted: false,
         }
     }
@@ -166,7 +188,7 @@ impl Recorder {
 
     /// Counts operations that had no answer within the window.
     pub(super) fn record_overdue(&mut self, class: Class, nanos: u64, count: u64) {
-        self.overdue[class as usize].saturating_record_n(nanos, count);
+        self.overdue.of(class).saturating_record_n(nanos, count);
     }
 
     /// Counts an answer that arrived within the window.
@@ -175,7 +197,7 @@ impl Recorder {
         if now >= self.interval_end {
             self.advance(now);
         }
-        self.open[class as usize].saturating_record(nanos);
+        self.open.of(class).saturating_record(nanos);
     }
 
     #[cold]
@@ -197,15 +219,8 @@ impl Recorder {
     }
 
     fn pack(&mut self) {
-        for (class, latency) in Class::ALL.into_iter().zip(&mut self.open) {
-            if latency.is_empty() {
-                continue;
-            }
-            let interval = self.interval;
-            let mut packed = Vec::new();
-            let written = V2Serializer::new().serialize(latency, &mut packed);
-            written.expect("a Vec takes all writes");
-            latency.reset();
+        let interval = self.interval;
+        for (class, packed) in self.open.take() {
             self.timeline.parts.push(ThreadLatencies {
                 class,
                 interval,
@@ -216,8 +231,7 @@ impl Recorder {
 
     pub(super) fn finish(mut self) -> Timeline {
         self.pack();
-        let overdue = Class::ALL.into_iter().zip(self.overdue);
-        self.timeline.overdue = overdue.filter(|it| !it.1.is_empty()).collect();
+        self.timeline.overdue = self.overdue.take().collect();
         self.timeline
     }
 }
@@ -226,6 +240,7 @@ impl Recorder {
 mod tests {
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
+    use hdrhistogram::serialization::Deserializer;
     use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
 
     use super::*;
@@ -248,7 +263,8 @@ mod tests {
             recorder.finish()
         };
         let mut timeline = thread();
-        timeline.merge(thread());
+        let of_other_generator = serde_json::to_string(&thread()).unwrap();
+        timeline.merge(serde_json::from_str(&of_other_generator).unwrap());
         assert!(timeline.classes().eq([Class::Read, Class::Update]));
         let log = timeline.log(Class::Read);
         let mut seen = Vec::new();

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use varve_engine::btree::page::PAGE_BYTES;
+use varve_harness::http::Metrics;
 use varve_harness::node::NodeProcess;
 use varve_harness::process::{NodeFlags, free_ports, url};
 
@@ -118,27 +119,58 @@ fn no_variable_reaches_a_node_without_being_named() {
     );
 }
 
-#[test]
-fn two_generators_with_keys_of_their_own_load_one_node_and_count_its_syncs() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_node, endpoint) = running_node(folder.path());
-    let mix = "-p readproportion=4 -p updateproportion=4 -p deleteproportion=1 -p scanproportion=1";
-    let generate = |prefix: &str| {
-        let own = tempfile::tempdir().unwrap();
-        let load = format!("load --endpoints {endpoint} --prefix {prefix} {SHORT}");
-        let (printed, result) = results(own.path(), &mut bench(own.path(), &load));
-        assert!(printed.contains("WAL syncs for"), "{printed}");
-        assert_eq!(result["runs"][0]["node_settings"]["wal-group-kib"], "64");
-        let (printed, _) = results(own.path(), &mut bench(own.path(), &format!("{load} {mix}")));
-        assert!(
-            printed.contains("every acknowledged write is there"),
-            "{printed}"
-        );
+/// Runs a load as two generators, which must succeed. Returns the output and the JSON of each.
+fn two_generators(load: &str) -> [(String, Value); 2] {
+    let address = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
+    let generate = |own_flags: &str| {
+        let folder = tempfile::tempdir().unwrap();
+        let line = format!("{load} {own_flags} {address}");
+        results(folder.path(), &mut bench(folder.path(), &line))
     };
     std::thread::scope(|scope| {
-        scope.spawn(|| generate("host1"));
-        generate("host2/");
-    });
+        let first = scope.spawn(|| generate("--prefix host1 --threads 1 --listen"));
+        let second = generate("--prefix host2/ --threads 3 --join");
+        [first.join().unwrap(), second]
+    })
+}
+
+#[test]
+fn the_merged_result_of_two_generators_agrees_with_the_metrics_of_their_node() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_node, endpoint) = running_node(folder.path());
+    let load = format!("load --endpoints {endpoint} --keys 100 --clients 8 --json a.json");
+    let [(printed, first), (_, second)] =
+        two_generators(&format!("{load} --prefill -p operationcount=900"));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let metrics = runtime.block_on(Metrics::read(&endpoint)).unwrap();
+    assert_eq!(metrics.get("etcd_mvcc_put_total").unwrap(), 200.0 + 1800.0);
+    assert_eq!(
+        metrics.get("etcd_debugging_mvcc_keys_total").unwrap(),
+        200.0
+    );
+    let run = &first["runs"][0];
+    assert_eq!([&run["ops"], &run["operations"][0]["ops"]], [1800, 1800]);
+    assert_eq!([&run["clients"], &run["keys"]], [16, 200]);
+    assert_eq!(run["node_settings"]["wal-group-kib"], "64");
+    for merged in ["ops_per_sec", "percentiles_us", "operations"] {
+        assert_eq!(run[merged], second["runs"][0][merged], "{merged}");
+    }
+    assert_eq!(
+        second["parameters"]["generators"],
+        serde_json::json!(["host1/", "host2/"])
+    );
+    assert!(
+        printed.contains("16 clients: 1,800 acknowledged"),
+        "{printed}"
+    );
+
+    let mix = "-p readproportion=4 -p updateproportion=4 -p deleteproportion=1 -p scanproportion=1 \
+        -p insertproportion=1 --duration 500ms --warmup 0 --repeats 2";
+    for (printed, result) in two_generators(&format!("{load} {mix}")) {
+        let verdicts = printed.matches("every acknowledged write is there");
+        assert_eq!(verdicts.count(), 2, "{printed}");
+        assert_eq!(result["medians"][0]["errors"], 0);
+    }
 }
 
 #[test]
