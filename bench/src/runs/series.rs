@@ -206,8 +206,7 @@ impl Series {
         op: OpMix,
         shape: &LoadShape,
     ) -> Result<(Run, Counts)> {
-        let is_txn = op == OpMix::Txn;
-        let only_writes = is_txn || !shape.describe(op).needs_keys();
+        let description = shape.describe(op);
         // The metrics must cover the measured load of all generators, and nothing else of theirs.
         session.wait_for_team().await?;
         let before = read_metrics(session, cluster.as_ref()).await?;
@@ -224,14 +223,18 @@ impl Series {
         session.wait_for_team().await?;
         run.node_settings = node_settings::reported(&after);
         run.costs = meter.costs(&before, &after, &counts);
-        if only_writes && !before.is_empty() && !after.is_empty() {
+        if description.only_writes() && !before.is_empty() && !after.is_empty() {
             let growth =
                 |(after, before)| Ok(LogCounters::of(after)?.since(LogCounters::of(before)?));
             self.logs.push(LogActivity {
                 op,
                 clients: run.clients,
-                // The log has the values of a transaction in compressed form.
-                least_value_size: if is_txn { 0 } else { shape.value_size.least },
+                // The log has the values of a transaction in compressed form, and a mix may have sizes
+                // of its own.
+                least_value_size: match op {
+                    OpMix::Put => shape.value_size.least,
+                    _ => 0,
+                },
                 puts: counts.completed - counts.conflicts,
                 members: after
                     .iter()

@@ -84,12 +84,21 @@ impl LogActivity {
         self.members.iter().any(|member| member.skips_syncs)
     }
 
-    /// Returns whether nothing says that a write was acknowledged before it was durable.
+    /// Returns whether the known members have synced enough for the acknowledged writes.
     pub(crate) fn may_be_durable(&self) -> bool {
-        !self.is_unsynced() && self.faults().is_empty()
+        !self.is_unsynced() && self.shortfalls().is_empty()
     }
 
-    /// Returns proofs that a write was acknowledged before it was synced:
+    /// Returns proofs that a write was acknowledged before it was synced. There are none for a part
+    /// of a cluster, or if the user has turned the syncs off.
+    pub(crate) fn faults(&self) -> Vec<String> {
+        if !self.is_whole_cluster || self.is_unsynced() {
+            return Vec::new();
+        }
+        self.shortfalls()
+    }
+
+    /// Returns the signs that the known members alone have not made the writes durable:
     ///
     /// - More puts per sync than clients. A client sends its next put after the last answer, so no
     ///   sync covers two puts of one client. Each put needs syncs of a quorum, but not always of
@@ -98,13 +107,8 @@ impl LogActivity {
     ///   (etcd issue 14370).
     /// - A group commit without a sync.
     /// - Fewer bytes in the log than in the values.
-    ///
-    /// There are none for a part of a cluster, or if the user has turned the syncs off.
-    pub(crate) fn faults(&self) -> Vec<String> {
+    fn shortfalls(&self) -> Vec<String> {
         let mut faults = Vec::new();
-        if !self.is_whole_cluster || self.is_unsynced() {
-            return faults;
-        }
         let quorum = self.members.len() / 2 + 1;
         let syncs: f64 = self.members.iter().map(|member| member.syncs + 1.0).sum();
         if self.puts as f64 * quorum as f64 > syncs * self.clients as f64 {
@@ -152,8 +156,10 @@ impl LogActivity {
             return line + ": NOT DURABLE, because of --unsafe-no-fsync";
         }
         line.push_str(&format!(" ({:.1} puts per sync): ", self.puts_per_sync()));
-        let faults = self.faults();
-        if !self.is_whole_cluster {
+        let faults = self.shortfalls();
+        if !self.is_whole_cluster && !faults.is_empty() {
+            line.push_str("TOO FEW, unless members that --endpoints leaves out have synced them");
+        } else if !self.is_whole_cluster {
             line.push_str("no verdict, because a running cluster may have more members");
         } else if faults.is_empty() {
             line.push_str("enough syncs were counted for one before each answer");
@@ -212,6 +218,18 @@ mod tests {
         assert_eq!(syncs(&[10.0, 4.0, 5.0]), 0, "changing quorums");
         assert_eq!(syncs(&[10.0, 2.0, 3.0]), 1, "too few for a quorum");
         assert_eq!(syncs(&[0.0]), 1, "never");
+    }
+
+    #[test]
+    fn a_running_cluster_with_too_few_syncs_is_neither_accused_nor_taken_for_durable() {
+        let running = |syncs| LogActivity {
+            is_whole_cluster: false,
+            ..activity(&[(syncs, None, None)])
+        };
+        assert!(running(10.0).may_be_durable());
+        let unsynced = running(0.0);
+        assert!(unsynced.faults().is_empty() && !unsynced.may_be_durable());
+        assert!(unsynced.describe().contains("TOO FEW"));
     }
 
     #[test]

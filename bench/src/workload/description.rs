@@ -353,6 +353,12 @@ impl Description {
         self.share(class) > 0.0
     }
 
+    /// Returns whether each operation is a put, or a transaction with one.
+    pub(crate) fn only_writes(&self) -> bool {
+        let is_put = |class| matches!(class, Class::Update | Class::Insert);
+        self.mix == OpMix::Txn || Class::ALL.into_iter().all(|it| is_put(it) || !self.has(it))
+    }
+
     /// Returns whether the keys must exist beforehand.
     pub(crate) fn needs_keys(&self) -> bool {
         self.mix != OpMix::Put || self.share(Class::Update) < 1.0

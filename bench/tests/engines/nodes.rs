@@ -73,6 +73,13 @@ fn only_durable_writes_get_a_verdict_against_etcds_documented_rate() {
     assert!(result["runs"][0]["times_etcd_documented"].is_null());
     assert_eq!(result["runs"][0]["node_settings"]["disk"], "unsynced");
     assert!(result["warnings"].to_string().contains("not durable"));
+
+    for mix in ["--op mixed --read-ratio 0", "-p insertshare=1"] {
+        let mut command = on_new_nodes(folder, &format!("{unsynced} {mix}"));
+        let (printed, _) = results(folder, &mut command);
+        assert!(printed.contains("NOT DURABLE"), "{printed}");
+        assert!(!printed.contains("that etcd documents"), "{printed}");
+    }
 }
 
 #[test]
