@@ -40,18 +40,25 @@ const MEANINGLESS: &[(&str, &str)] = &[
 
 /// Returns a warning for each flag of a command line that has no effect.
 pub(crate) fn warnings(command: &str, matches: &ArgMatches) -> Vec<String> {
+    let idle = find(command, matches).into_iter();
+    idle.map(|(flag, why)| format!("--{flag} has no effect {why}"))
+        .collect()
+}
+
+/// Returns each flag of a command line that has no effect, with the reason.
+pub(crate) fn find(command: &str, matches: &ArgMatches) -> Vec<(&'static str, String)> {
     let values = |id: &str| matches.try_get_raw(id).ok().flatten();
     let is_given = |flag: &&str| {
         let id = flag.replace('-', "_");
         values(&id).is_some() && matches.value_source(&id) == Some(ValueSource::CommandLine)
     };
-    let mut warnings = Vec::new();
-    let mut warn = |flags: &str, why: &str| {
+    let mut found = Vec::new();
+    let mut warn = |flags: &'static str, why: &str| {
         // A child process has the flags of its parent, which has already printed the warnings.
         let idle = flags
             .split(' ')
             .filter(|it| is_given(it) && !is_given(&"part"));
-        warnings.extend(idle.map(|flag| format!("--{flag} has no effect {why}")));
+        found.extend(idle.map(|flag| (flag, why.to_owned())));
     };
     for (flags, argument, needed) in NEEDS {
         let chosen = match *argument {
@@ -75,14 +82,14 @@ pub(crate) fn warnings(command: &str, matches: &ArgMatches) -> Vec<String> {
         let flags = "varve varve-etcd etcd varve-arg etcd-arg dir keep memory-mib profile";
         warn(flags, "on a running cluster: add --nodes");
     }
-    warnings
+    found
 }
 
-/// Returns the value of an argument without its path or settings.
+/// Returns the value of an argument without its path, flags or settings.
 fn kind_of<'v>(value: &'v str, argument: &str) -> Option<&'v str> {
     match argument {
         "engines" if library::is_path(value) => Some("library"),
         "engines" => value.trim_start_matches("varve-").split(':').next(),
-        _ => value.split('=').next(),
+        _ => value.split(['=', ' ']).next(),
     }
 }

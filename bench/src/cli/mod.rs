@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
-use varve_harness::Result;
 use varve_harness::warnings::warn;
+use varve_harness::{Error, Result};
 
 use crate::commands::compare::{self, CompareArgs};
 use crate::commands::compare_builds::{self, BuildsArgs};
@@ -235,15 +235,17 @@ pub(crate) async fn run() -> Result<bool> {
 }
 
 /// Validates the command lines that `--vary` generated. Exits the process if one has an invalid
-/// value. Fails if a varied property does not change the workload.
+/// value. Fails if a varied flag or property has no effect.
 fn check_runs(cli: &clap::Command, plan: &Plan) -> Result<()> {
     let mut workloads = Vec::new();
+    let mut idle = Vec::new();
     for point in &plan.points {
         let matches = cli
             .clone()
             .no_binary_name(true)
             .get_matches_from(&point.line);
-        let (_, given) = matches.subcommand().expect("clap requires one");
+        let (name, given) = matches.subcommand().expect("clap requires one");
+        idle.push(idle_flags::find(name, given));
         let mut command =
             BenchCommand::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         command.adopt_properties(given)?;
@@ -253,6 +255,14 @@ fn check_runs(cli: &clap::Command, plan: &Plan) -> Result<()> {
             BenchCommand::Engines(args) => args.fingerprint(),
             _ => String::new(),
         });
+    }
+    for (name, flag) in plan.varied_flags() {
+        let reasons = idle
+            .iter()
+            .map(|at_point| at_point.iter().find(|it| it.0 == flag));
+        if let Some([(_, why), ..]) = reasons.collect::<Option<Vec<_>>>().as_deref() {
+            return Err(Error::Usage(format!("--vary {name} has no effect {why}")));
+        }
     }
     plan.check_effects(&workloads)
 }

@@ -11,7 +11,7 @@ use varve_harness::http::Metrics;
 use varve_harness::member::Member;
 use varve_harness::process::free_ports;
 
-use crate::{bench, read, text};
+use crate::{bench, fail, read, text};
 
 const SHORT: &str = "--keys 100 --clients 8 --duration 500ms --warmup 0 --json a.json";
 
@@ -174,6 +174,23 @@ fn each_point_of_an_experiment_runs_with_all_its_settings() {
 }
 
 #[test]
+fn an_experiment_is_refused_if_its_setting_would_not_reach_the_nodes() {
+    let folder = tempfile::tempdir().unwrap();
+    let endpoint = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
+    let running = format!("load --endpoints {endpoint} --vary varve:disk=psync,uring");
+    for (line, expected) in [
+        (&running[..], "no effect on a running cluster"),
+        (
+            "compare varve --vary etcd:max-wals=1,2",
+            "no effect without etcd",
+        ),
+    ] {
+        let printed = fail(folder.path(), line);
+        assert!(printed.contains(expected), "{printed}");
+    }
+}
+
+#[test]
 fn two_varves_with_flags_of_their_own_are_compared_and_their_costs_show_the_difference() {
     let folder = tempfile::tempdir().unwrap();
     let mut command = on_new_nodes(folder.path(), "compare --op put --value-size 3000");
@@ -183,6 +200,7 @@ fn two_varves_with_flags_of_their_own_are_compared_and_their_costs_show_the_diff
     ]);
     let (printed, result) = results(folder.path(), &mut command);
     assert!(printed.contains("except --wal-group-kib=4\n"), "{printed}");
+    assert!(!printed.contains("has no effect"), "{printed}");
     assert!(printed.contains("CPU us/op by thread: "), "{printed}");
     let costs = &result["runs"][1]["costs"];
     let figure = |name: &str| costs[name].as_f64().unwrap();

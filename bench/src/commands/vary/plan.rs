@@ -10,6 +10,7 @@ use varve_engine::backend::Settings;
 use varve_harness::{Error, Result};
 
 use crate::commands::repeat::without_flags;
+use crate::drivers::system::System;
 use crate::usage::require;
 use crate::workload::description::{Class, Description};
 
@@ -97,6 +98,30 @@ impl Variation {
     }
 }
 
+/// Fails if a flag of the nodes that `line` has beyond `common` would be overridden: by another such
+/// flag, or by one after the name of a system.
+fn check_node_flags(line: &[String], common: &[String]) -> Result<()> {
+    let name_of = |flag: &str| {
+        let name = flag.split('=').next().unwrap_or_default();
+        name.trim_start_matches('-').to_owned()
+    };
+    for family in ["varve", "etcd"] {
+        let prefix = format!("--{family}-arg=");
+        let added = line.iter().filter(|word| !common.contains(word));
+        let varied = added.filter_map(|word| word.strip_prefix(&prefix).map(name_of));
+        let systems = line.iter().filter_map(|word| word.parse::<System>().ok());
+        let systems = systems.filter(|it| it.target.name().starts_with(family));
+        let fixed = systems.flat_map(|it| it.flags).map(|flag| name_of(&flag));
+        if let Some(name) = varied.chain(fixed.unique()).duplicates().next() {
+            return Err(Error::Usage(format!(
+                "--vary sets --{name} of {family}, but a flag after the system's name or another --vary \
+                 overrides it: leave one out"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Returns the path of this program in the folder of another build. Fails if it is missing.
 fn program_in(folder: &str) -> Result<PathBuf> {
     let program = Path::new(folder).join(env!("CARGO_PKG_NAME"));
@@ -164,6 +189,7 @@ impl Plan {
                     line = variation.set(command, line, value)?;
                 }
             }
+            check_node_flags(&line, &common)?;
             Ok(Point {
                 values,
                 line,
@@ -199,6 +225,16 @@ impl Plan {
         settings
             .map(|(name, value)| format!("{name}={value}"))
             .join(",")
+    }
+
+    /// Returns the name of each varied setting, and the flag of this program that would carry it.
+    pub(crate) fn varied_flags(&self) -> impl Iterator<Item = (&str, &str)> {
+        let names = self.variations.iter().map(|it| &it.name[..]);
+        names.map(|name| match name.split_once(':') {
+            Some(("etcd", _)) => (name, "etcd-arg"),
+            Some(_) => (name, "varve-arg"),
+            None => (name, name),
+        })
     }
 
     /// Fails if a varied property has no effect. `workloads` has a fingerprint for each point.
@@ -274,6 +310,24 @@ pub(super) mod tests {
         ] {
             let plan = plan(line, &[varied], 1).unwrap();
             assert_eq!(plan.points[0].line.join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn a_varied_flag_of_the_nodes_is_refused_if_another_one_overrides_it() {
+        let command = &LoadArgs::augment_args(clap::Command::new("load"));
+        for (system, varied, is_refused) in [
+            ("varve --disk=psync", "varve:disk=uring", true),
+            ("varve-etcd --disk psync", "varve-arg=--disk=uring", true),
+            ("etcd --max-wals=1", "etcd:max-wals=2", true),
+            ("varve", "btree:gc_pace=3 varve:engine=btree", true),
+            ("varve", "varve:engine=btree btree:gc_pace=3", false),
+            ("varve --disk=psync", "varve:workers=2", false),
+            ("etcd --max-wals=1", "varve:max-wals=2", false),
+        ] {
+            let variations = varied.split(' ').map(|it| it.parse().unwrap()).collect();
+            let plan = Plan::new(variations, command, vec!["load".into(), system.into()], 1);
+            assert_eq!(plan.is_err(), is_refused, "{system}, {varied}");
         }
     }
 
