@@ -142,6 +142,14 @@ impl Series {
                         run.op
                     ));
                 }
+                if let Some(example) = counts
+                    .example_of_trouble()
+                    .filter(|_| run.keeps_up || shape.sweep.is_none())
+                {
+                    let label = run.label();
+                    let warning = format!("{label}: operations failed, such as: {example}");
+                    runner.warnings.push(warning);
+                }
                 self.runs.push(run);
                 trouble = trouble.or(counts.example_of_trouble().cloned());
                 save_logs(runner, file_name, &counts)?;

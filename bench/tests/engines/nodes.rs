@@ -191,6 +191,20 @@ fn an_experiment_is_refused_if_its_setting_would_not_reach_the_nodes() {
 }
 
 #[test]
+fn a_point_at_which_operations_failed_is_marked_and_gets_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    // Only the values below the limit of a request can be written.
+    let line = "load --nodes 1 --value-size 100-20000 -p operationcount=200 --keys 100 --clients 8 \
+        --json a.json --vary varve:max-request-bytes=5000,100000";
+    let mut command = bench(folder.path(), &format!("{line} --varve {}", varve()));
+    let (printed, _) = results(folder.path(), &mut command);
+    assert!(printed.contains("| 5000 (errors) "), "{printed}");
+    assert!(!printed.contains("100000 (errors)"), "{printed}");
+    let warning = "at varve:max-request-bytes=5000: varve put, 8 clients: operations failed";
+    assert!(printed.contains(warning), "{printed}");
+}
+
+#[test]
 fn two_varves_with_flags_of_their_own_are_compared_and_their_costs_show_the_difference() {
     let folder = tempfile::tempdir().unwrap();
     let mut command = on_new_nodes(folder.path(), "compare --op put --value-size 3000");

@@ -6,7 +6,7 @@ use itertools::Itertools;
 use serde_json::Value;
 use varve_harness::{Result, warnings};
 
-use super::observations::{self, FIGURES, Figure, Observation};
+use super::observations::{self, FIGURES, Figure, Flaw, Observation};
 use super::plan::{BUILD, Variation};
 use super::{Outcome, Plan, scale};
 use crate::commands::engines::SINGLE_RUN;
@@ -33,8 +33,8 @@ impl Row {
         statistics::Estimate::of(numbers.map(|it| it.1))
     }
 
-    fn fell_behind(&self) -> bool {
-        self.repeats.iter().any(|it| it.fell_behind)
+    fn flaw(&self) -> Option<Flaw> {
+        self.repeats.iter().find_map(|it| it.flaw)
     }
 }
 
@@ -159,7 +159,7 @@ impl Curves {
             };
             let y = Estimate::new(found.median, found.low, found.high);
             match scale {
-                Some((_, places)) if row.fell_behind() => {
+                Some((_, places)) if row.flaw().is_some() => {
                     plot.add_apart(&row.series, places[row.value], y)
                 }
                 Some((_, places)) => plot.add(&row.series, places[row.value], y),
@@ -172,12 +172,10 @@ impl Curves {
 
     fn value_of(&self, row: &Row) -> String {
         let value = &self.varied.values[row.value];
-        let remark = if row.fell_behind() {
-            " (fell behind)"
-        } else {
-            ""
-        };
-        format!("{value}{remark}")
+        match row.flaw() {
+            Some(flaw) => format!("{value} ({})", flaw.remark()),
+            None => value.clone(),
+        }
     }
 
     fn table(&self) -> Table {
@@ -231,8 +229,10 @@ fn describe_points(plan: &Plan, rows: &[Row]) -> String {
         ),
         _ => "One run for each point.".to_owned(),
     };
-    if rows.iter().any(Row::fell_behind) {
-        text += " At hollow points, the system fell behind the rate.";
+    let flaws = rows.iter().filter_map(Row::flaw).unique();
+    let flaws = flaws.map(Flaw::explanation).join(", or ");
+    if !flaws.is_empty() {
+        text += &format!(" At hollow points, {flaws}.");
     }
     text
 }

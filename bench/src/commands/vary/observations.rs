@@ -48,8 +48,31 @@ pub(super) struct Observation {
     /// The kind of operation, if the figures are those of one kind in a mix.
     pub(super) kind: Option<String>,
     pub(super) figures: Vec<(Figure, f64)>,
-    /// Whether the system did not reach the requested rate.
-    pub(super) fell_behind: bool,
+    pub(super) flaw: Option<Flaw>,
+}
+
+/// A reason why the figures of a run cannot be compared with those of others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Flaw {
+    FellBehind,
+    Errors,
+}
+
+impl Flaw {
+    /// Returns the remark beside a value in a table or below a bar.
+    pub(super) fn remark(self) -> &'static str {
+        match self {
+            Self::FellBehind => "fell behind",
+            Self::Errors => "errors",
+        }
+    }
+
+    pub(super) fn explanation(self) -> &'static str {
+        match self {
+            Self::FellBehind => "the system fell behind the rate",
+            Self::Errors => "operations failed",
+        }
+    }
 }
 
 /// Returns the observations in a file of results.
@@ -102,7 +125,7 @@ fn of_trial(trial: &Value) -> Vec<Observation> {
             names: names.clone(),
             kind,
             figures,
-            fell_behind: false,
+            flaw: None,
         };
         let mut figures = vec![
             (RATE, number(&rate["per_second"])),
@@ -140,6 +163,11 @@ fn of_run(run: &Value, is_sweep: bool) -> Observation {
         0.0 => "full speed".to_owned(),
         _ => format!("{} a second", grouped(rate)),
     };
+    let flaw = if rate > 0.0 && run["keeps_up"] != true {
+        Some(Flaw::FellBehind)
+    } else {
+        (number(&run["errors"]) > 0.0).then_some(Flaw::Errors)
+    };
     Observation {
         step: text(&run["op"]).to_owned(),
         names: vec![
@@ -156,7 +184,7 @@ fn of_run(run: &Value, is_sweep: bool) -> Observation {
             (SYNCS, number(&run["costs"]["syncs_per_sec"])),
             (CHECKPOINT, number(&run["costs"]["checkpoint_bytes_per_op"])),
         ],
-        fell_behind: rate > 0.0 && run["keeps_up"] != true,
+        flaw,
     }
 }
 
@@ -177,8 +205,11 @@ mod tests {
             run("get", 10.0, false),
         ];
         let found = read(&json!({"parameters": {"sweep": 2}, "runs": runs}));
-        let found = found.iter().map(|it| (it.figures[0].1, it.fell_behind));
-        assert_eq!(Vec::from_iter(found), [(19.0, false), (9.0, true)]);
+        let found = found.iter().map(|it| (it.figures[0].1, it.flaw));
+        assert_eq!(
+            Vec::from_iter(found),
+            [(19.0, None), (9.0, Some(Flaw::FellBehind))]
+        );
         assert_eq!(read(&json!({"runs": runs})).len(), 5);
     }
 
