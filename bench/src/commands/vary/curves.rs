@@ -41,6 +41,8 @@ impl Row {
 pub(super) struct Curves {
     /// The setting on the horizontal axis.
     varied: Variation,
+    /// The number of generators. The settings are those of each, and the figures those of all.
+    generators: usize,
     rows: Vec<Row>,
     caption: String,
     /// The version of each engine, if the runs measured engines.
@@ -102,6 +104,7 @@ impl Curves {
         }
         Self {
             varied: page_sizes(plan, outcomes).unwrap_or_else(|| plan.variations[0].clone()),
+            generators: list(&first["parameters"]["generators"]).len().max(1),
             rows,
             caption,
             versions,
@@ -115,7 +118,7 @@ impl Curves {
             return Ok(());
         }
         let variation = &self.varied;
-        let scale = scale::axis(&variation.name, &variation.values);
+        let scale = scale::axis(&variation.name, &self.axis_label(), &variation.values);
         let steps = Vec::from_iter(self.rows.iter().map(|it| it.step.clone()).unique());
         if let Some((_, places)) = &scale {
             self.rows
@@ -144,10 +147,17 @@ impl Curves {
         Ok(())
     }
 
+    fn axis_label(&self) -> String {
+        let name = &self.varied.name;
+        match self.generators {
+            1 => name.clone(),
+            count => format!("{name} of each of {count} generators"),
+        }
+    }
+
     /// Plots a figure of one step: as curves if there is a `scale`, and otherwise as bars.
     fn plot(&self, rows: &[Row], figure: Figure, scale: Option<&(Axis, Vec<f64>)>) -> Plot {
-        let variation = &self.varied;
-        let title = format!("{} by {}", rows[0].step, variation.name);
+        let title = format!("{} by {}", rows[0].step, self.axis_label());
         let y = Axis::linear(figure.axis);
         let mut plot = match scale {
             Some((x, _)) => Plot::curves(&title, &self.caption, x.clone(), y),
@@ -181,7 +191,7 @@ impl Curves {
     fn table(&self) -> Table {
         let is_known = |figure: &Figure| self.rows.iter().any(|it| it.estimate(*figure).is_some());
         let figures = Vec::from_iter(FIGURES.into_iter().filter(is_known));
-        let name = self.varied.name.replace(',', " ");
+        let name = self.axis_label().replace(',', " ");
         let columns = figures.iter().map(|it| it.column).join(",");
         let mut table = Table::new(&format!("step,of,{name}"), &columns);
         for row in &self.rows {
@@ -376,6 +386,20 @@ mod tests {
         assert_eq!(varied("4").values, ["16", "4"]);
         assert_eq!(varied("16").name, "build");
         assert_eq!(varied("4 or 8").name, "build");
+    }
+
+    #[test]
+    fn the_axis_says_that_its_values_are_those_of_each_of_several_generators() {
+        let plan = plan("load", &["clients=4,8"], 1).unwrap();
+        let label = |generators: Value| {
+            let document = json!({"parameters": {"generators": generators}});
+            Curves::of(&plan, &[Outcome { point: 0, document }], true).axis_label()
+        };
+        assert_eq!(label(Value::Null), "clients");
+        assert_eq!(
+            label(json!(["a/", "b/"])),
+            "clients of each of 2 generators"
+        );
     }
 
     #[test]

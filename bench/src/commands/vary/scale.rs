@@ -13,7 +13,7 @@ const TIMES: &str =
 
 /// Returns the axis of the setting `name`, and the place of each value on it. Returns `None` unless the values are
 /// several different quantities.
-pub(super) fn axis(name: &str, values: &[String]) -> Option<(Axis, Vec<f64>)> {
+pub(super) fn axis(name: &str, label: &str, values: &[String]) -> Option<(Axis, Vec<f64>)> {
     let places = values.iter().map(|value| quantity(name, value));
     let places: Vec<f64> = places.collect::<Option<_>>()?;
     let labels = values.iter().map(String::as_str);
@@ -26,9 +26,9 @@ pub(super) fn axis(name: &str, values: &[String]) -> Option<(Axis, Vec<f64>)> {
         return None;
     }
     let axis = if least > 0.0 && most >= least * MIN_LOG_SPAN {
-        Axis::log(name)
+        Axis::log(label)
     } else {
-        Axis::linear(name)
+        Axis::linear(label)
     };
     Some((axis.with_ticks(&ticks), places))
 }
@@ -58,7 +58,7 @@ mod tests {
     fn only_distinct_numbers_sizes_or_durations_get_a_numeric_axis() {
         let places = |name, values: &str| {
             let values = Vec::from_iter(values.split(',').map(str::to_owned));
-            axis(name, &values).map(|(_, places)| places)
+            axis(name, name, &values).map(|(_, places)| places)
         };
         for (name, values, expected) in [
             ("skew", "0.99,0.5", [0.99, 0.5]),
