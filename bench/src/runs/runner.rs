@@ -129,6 +129,14 @@ impl Runner {
         }
     }
 
+    /// Notes the error that ends the command, so that the JSON has it, and not an earlier run's results.
+    pub(crate) fn keep_error(&mut self, error: &Error) {
+        if !matches!(error, Error::Interrupted) {
+            self.fail(error.to_string());
+            self.has_open_results = true;
+        }
+    }
+
     /// Fails the command at its end unless the answers of `subject` were right.
     pub(crate) fn check_answers(&mut self, subject: &str, are_right: bool) {
         if !are_right {

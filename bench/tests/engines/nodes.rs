@@ -205,6 +205,24 @@ fn a_point_at_which_operations_failed_is_marked_and_gets_a_warning() {
 }
 
 #[test]
+fn the_json_has_the_reason_why_a_node_did_not_start() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("a.json");
+    for flag in [
+        "--varve-arg=--wal-group-kib=1",
+        "--vary varve:wal-group-kib=1",
+    ] {
+        std::fs::write(&file, r#"{"complete": true}"#).unwrap();
+        let mut command = on_new_nodes(folder.path(), &format!("load --nodes 1 {flag}"));
+        assert!(!command.output().unwrap().status.success());
+        let result = read(&file);
+        assert_eq!(result["complete"], false);
+        let reasons = result["failures"].to_string();
+        assert!(reasons.contains("must be from 4"), "{reasons}");
+    }
+}
+
+#[test]
 fn two_varves_with_flags_of_their_own_are_compared_and_their_costs_show_the_difference() {
     let folder = tempfile::tempdir().unwrap();
     let mut command = on_new_nodes(folder.path(), "compare --op put --value-size 3000");
