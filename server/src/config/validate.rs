@@ -90,6 +90,7 @@ pub(super) fn check(config: &Config, given: &[&str]) -> Result<Vec<String>, Vali
             .map_err(|error| ValidationError::AdvertisedUrls { flag, error })?;
     }
     check_timing(config.heartbeat_ms, config.election_ms)?;
+    check_window(config.wal_group_window_us, config.election_ms)?;
     // With `--join dns:///HOST`, the URLs are derived from that host.
     if given.contains(&"listen-client-urls")
         && !given.contains(&"advertise-client-urls")
@@ -110,7 +111,7 @@ pub(super) fn check(config: &Config, given: &[&str]) -> Result<Vec<String>, Vali
     Ok(warnings)
 }
 
-/// Why the heartbeat interval or the election timeout cannot be used.
+/// Why the election timeout, or a time that must fit into it, cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TimingError {
     #[error("--heartbeat-interval must be >0 (set to 0ms)")]
@@ -127,6 +128,11 @@ pub(super) enum TimingError {
          {MAX_ELECTION_MS}ms"
     )]
     LongElection { election: u64 },
+    #[error(
+        "--wal-group-window-us[{window}us] would delay votes so long that no election ends: set at \
+         most a fifth of --election-timeout[{election}ms]"
+    )]
+    LongWindow { window: u64, election: u64 },
 }
 
 /// Checks the heartbeat interval and the election timeout, both in milliseconds.
@@ -145,6 +151,14 @@ fn check_timing(heartbeat: u64, election: u64) -> Result<(), TimingError> {
     }
     if election > MAX_ELECTION_MS {
         return Err(TimingError::LongElection { election });
+    }
+    Ok(())
+}
+
+/// Checks the window of a group commit, in microseconds. The candidate and its voters each wait for one.
+fn check_window(window: u64, election: u64) -> Result<(), TimingError> {
+    if window * 5 > election * 1000 {
+        return Err(TimingError::LongWindow { window, election });
     }
     Ok(())
 }
@@ -172,6 +186,15 @@ mod tests {
             "{:?}",
             config.warnings
         );
+    }
+
+    #[test]
+    fn a_window_of_group_commit_must_leave_time_for_an_election() {
+        let timing = "--heartbeat-interval 10 --election-timeout 100";
+        config(&format!("{timing} --wal-group-window-us 20000")).unwrap();
+        let error = config(&format!("{timing} --wal-group-window-us 20001")).unwrap_err();
+        assert!(error.contains("a fifth of --election-timeout"), "{error}");
+        config("--wal-group-window-us 100000").unwrap();
     }
 
     #[test]
