@@ -163,10 +163,12 @@ fn the_merged_result_of_two_generators_agrees_with_the_metrics_of_their_node() {
 fn each_point_of_an_experiment_runs_with_all_its_settings() {
     let folder = tempfile::tempdir().unwrap();
     let line = "compare varve --op put --repeats 2 --varve-arg=--disk=psync \
+        --varve-arg=--engine=btree:fill_percent=60 \
         --vary varve:wal-group-window-us=0,500 --vary varve-arg=--wal-group-kib=16";
     let (_, result) = results(folder.path(), &mut on_new_nodes(folder.path(), line));
     let ran = result["results"].as_array().unwrap().iter().map(|it| {
         let settings = &it["runs"][0]["node_settings"];
+        assert_eq!(settings["engine"], "btree:fill_percent=60");
         ["disk", "wal-group-kib", "wal-group-window-us"].map(|it| settings[it].as_str().unwrap())
     });
     let expected = ["0", "500", "500", "0"].map(|window| ["psync", "16", window]);

@@ -51,7 +51,7 @@ fn storage_settings(config: &Config, storage: &Storage) -> Vec<(&'static str, St
         ("checkpoint-interval-s", config.checkpoint_interval_s),
         ("checkpoint-max-log-mib", config.checkpoint_max_log_mib),
     ];
-    let names = [("engine", config.engine.name()), ("disk", disk)];
+    let names = [("engine", config.engine.with_settings()), ("disk", disk)];
     let names = names.map(|(flag, name)| (flag, name.to_owned()));
     let numbers = numbers.map(|(flag, number)| (flag, number.to_string()));
     let mut settings = Vec::from_iter(names.into_iter().chain(numbers));
