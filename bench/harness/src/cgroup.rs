@@ -169,6 +169,19 @@ impl WriteLimit {
     }
 }
 
+/// Releases a process that is still running, because the kernel removes only an empty cgroup.
+impl Drop for WriteLimit {
+    fn drop(&mut self) {
+        let path = &self.cgroup.path;
+        let processes = fs::read_to_string(path.join("cgroup.procs")).unwrap_or_default();
+        for pid in processes.lines() {
+            // The process may have exited meanwhile.
+            let _ = self.lift();
+            let _ = fs::write(path.with_file_name("cgroup.procs"), pid);
+        }
+    }
+}
+
 /// Returns the device numbers of the disk under `folder`. The kernel does not throttle a partition.
 fn whole_disk(folder: &Path) -> Result<String> {
     let device = fs::metadata(folder)
@@ -298,6 +311,20 @@ mod tests {
         let own = limit.apply(Some(&memory)).unwrap().unwrap();
         assert_eq!(read(&own, "blkio.throttle.read_iops_device"), "8:0 3000");
         assert_eq!(read(&own, "blkio.throttle.read_bps_device"), "8:0 125");
+    }
+
+    #[test]
+    fn a_dropped_write_limit_releases_its_running_process() {
+        let root = tempfile::tempdir().unwrap();
+        let hierarchy = limit_in(root.path(), true).hierarchy;
+        let limit = WriteLimit::new(&hierarchy, "8:0".into()).unwrap();
+        limit.set(Some(7)).unwrap();
+        limit.cgroup.set("cgroup.procs", "42\n").unwrap();
+        let rate = limit.cgroup.path.join("io.max");
+        drop(limit);
+        let read = |path| fs::read_to_string(path).unwrap();
+        assert_eq!(read(rate), "8:0 wbps=max");
+        assert_eq!(read(root.path().join("cgroup.procs")), "42");
     }
 
     #[test]
