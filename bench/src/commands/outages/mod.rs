@@ -249,7 +249,8 @@ fn publish(journals: &[Journal], runner: &mut Runner) -> Result<()> {
     runner.keep("tables", json!(table.rows))?;
     runner.plot("outages", &journal::plot(journals, &runner.caption()))?;
     if journals.iter().any(|it| it.failure.borrow().is_some()) {
-        println!("\nA run ended early, so its column covers fewer faults.");
+        let warning = "a run ended early, so its figures cover fewer faults";
+        runner.warnings.push(warning.into());
         return Ok(());
     }
     for (store, rows) in journal::worse_rows(journals) {
