@@ -59,7 +59,8 @@
 //!
 //! # A full disk
 //! A write waits while the log has no room for it. The log of a store that was just opened is short,
-//! so free space with ranges or with short batches of deletions.
+//! and the reserved pages suffice for about 100 scattered deletions at a time, or fewer in a small store.
+//! So free space with ranges or with short batches of deletions.
 //!
 //! # Bulk loading
 //! [`Kv::load_sorted`] fills a map with sorted data. It writes each byte once, into full pages,
