@@ -3,7 +3,7 @@
 //! - [`cluster`] starts the members of a cluster (Varve and etcd take the same flags), waits until
 //!   they are healthy, and injects faults. A [`member`] signals and stops its process, which
 //!   [`node`] owns.
-//! - [`process`] starts a program with a log, and finds free ports.
+//! - [`process`] starts a program with a log, and [`ports`] finds free ports for it.
 //! - [`cgroup`] limits the memory, the reads or the writes of a process.
 //! - [`http`] reads a node's `/health` and `/metrics`.
 //! - [`profile`] has the flags for a slower network and slower disks. [`proxy`] and [`slow_disk`]
@@ -29,6 +29,7 @@ pub mod interrupt;
 pub mod machine;
 pub mod member;
 pub mod node;
+pub mod ports;
 pub mod process;
 pub mod profile;
 pub mod proxy;

@@ -1,15 +1,12 @@
-//! Node processes: their start, their binary, free ports, and the tail of a log.
+//! Node processes: their start, their binary, and the tail of a log.
 
 use std::fs::File;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, kill_process};
-use tokio::net::TcpSocket;
 
 pub use rustix::process::Signal;
 
@@ -18,10 +15,6 @@ use crate::tuning::EXIT_POLL_INTERVAL;
 
 /// Lines of a failed node's log that go into an error message.
 const LOG_TAIL_LINES: usize = 15;
-/// The lowest TCP port that the harness assigns to a node. Its ports lie above the defaults of etcd and
-/// Varve, and below the kernel's ephemeral ports.
-const FIRST_PORT: u16 = 26_790;
-const LAST_PORT: u16 = 32_000;
 
 /// Starts a command. Its output is appended to `log`.
 pub fn start_logged(command: &mut Command, log: &Path) -> Result<Child> {
@@ -76,48 +69,6 @@ pub fn log_tail(log: &Path) -> String {
     lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
 }
 
-/// Binds a socket without listening on it. Fails if a listener has the address.
-///
-/// A listener can still bind the address while this socket is open. That matters because the socket
-/// can outlive its drop: a child process that another thread is starting holds a copy until its
-/// `exec`.
-pub(crate) fn reserve(address: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = match address {
-        SocketAddr::V4(_) => TcpSocket::new_v4()?,
-        SocketAddr::V6(_) => TcpSocket::new_v6()?,
-    };
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    Ok(socket)
-}
-
-/// Returns whether a listener could bind this port of the loopback address.
-pub fn is_free(port: u16) -> bool {
-    reserve((Ipv4Addr::LOCALHOST, port).into()).is_ok()
-}
-
-/// Returns `count` ports on which nothing listens. The search starts at a port that depends on the
-/// process id, so that programs that run at the same time rarely collide. Each call continues after
-/// the ports of the previous call, whose nodes may not be listening yet.
-pub fn free_ports(count: usize) -> Result<Vec<u16>> {
-    static TRIED: AtomicU32 = AtomicU32::new(0);
-    let span = LAST_PORT - FIRST_PORT;
-    let mut ports = Vec::with_capacity(count);
-    for _ in 0..span {
-        let place = std::process::id() + TRIED.fetch_add(1, Ordering::Relaxed);
-        let port = FIRST_PORT + (place % u32::from(span)) as u16;
-        if is_free(port) {
-            ports.push(port);
-            if ports.len() == count {
-                return Ok(ports);
-            }
-        }
-    }
-    Err(Error::Usage(format!(
-        "fewer than {count} free ports between {FIRST_PORT} and {LAST_PORT}"
-    )))
-}
-
 /// Returns the path of the node binary: `given`, or else this program's path without `-bench`. A
 /// test binary uses `varve` in its parent folder.
 pub fn varve_binary(given: Option<&Path>) -> Result<PathBuf> {
@@ -142,26 +93,4 @@ pub fn node_beside(suffix: &str) -> Result<PathBuf> {
                 own.display()
             ))
         })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn successive_searches_for_free_ports_return_distinct_ports() {
-        let mut ports = [free_ports(3).unwrap(), free_ports(3).unwrap()].concat();
-        ports.sort_unstable();
-        ports.dedup();
-        assert_eq!(ports.len(), 6);
-    }
-
-    #[test]
-    fn a_reserved_port_is_free_until_a_listener_binds_it() {
-        let reserved = reserve((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-        let address = reserved.local_addr().unwrap();
-        assert!(is_free(address.port()));
-        let _listener = std::net::TcpListener::bind(address).unwrap();
-        assert!(!is_free(address.port()));
-    }
 }

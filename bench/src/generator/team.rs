@@ -259,7 +259,7 @@ async fn join(address: &str, patience: Duration) -> Result<Link> {
 mod tests {
     use futures_util::future::join_all;
     use serde_json::json;
-    use varve_harness::process::free_ports;
+    use varve_harness::ports::free_ports;
 
     use super::*;
 

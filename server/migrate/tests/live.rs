@@ -8,7 +8,6 @@
 mod common;
 
 use std::io::Write;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -32,11 +31,7 @@ impl Drop for Etcd {
 }
 
 fn free_url() -> String {
-    let port = TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .port();
+    let port = varve_harness::ports::free_ports(1).unwrap()[0];
     format!("http://127.0.0.1:{port}")
 }
 

@@ -18,7 +18,6 @@ use std::io::Read;
 use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::time::{Duration, Instant};
 
@@ -41,19 +40,7 @@ pub const PLAIN: &str = "--value-compression=none";
 /// uses for outgoing connections (from 32768), which could take it before the node starts
 /// or while it is down.
 pub fn free_port() -> u16 {
-    const PORTS: std::ops::Range<u32> = 13_000..22_000;
-    static GIVEN: AtomicU32 = AtomicU32::new(0);
-    // Concurrent test processes begin their search at ports that are far apart.
-    let first = std::process::id().wrapping_mul(97);
-    loop {
-        let given = GIVEN.fetch_add(1, Ordering::Relaxed);
-        assert!(given < PORTS.end - PORTS.start, "no free port in {PORTS:?}");
-        let place = first.wrapping_add(given) % (PORTS.end - PORTS.start);
-        let port = u16::try_from(PORTS.start + place).unwrap();
-        if varve_harness::process::is_free(port) {
-            return port;
-        }
-    }
+    varve_harness::ports::free_port_in(13_000..22_000).unwrap()
 }
 
 /// Runs the node until it exits, which must happen soon. Returns its exit code and

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::namespaces::Namespaces;
 use crate::error::{Error, Result};
 use crate::member::Addresses;
-use crate::process::free_ports;
+use crate::ports::free_ports;
 use crate::proxy::Proxies;
 
 /// The network of one cluster. The default is the loopback interface, whose links cannot break.

@@ -22,7 +22,7 @@ use rustix::net::{Shutdown, listen, shutdown};
 
 use self::links::{Link, Links, ProxiedConnection};
 use crate::error::{Error, Result};
-use crate::process::reserve;
+use crate::ports::reserve;
 use crate::tuning::{PROXY_CONNECT_TIMEOUT, PROXY_RETRY_BACKOFF};
 use crate::wait::spawn_punctual;
 
