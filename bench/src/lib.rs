@@ -49,10 +49,12 @@ pub fn main() -> ExitCode {
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             eprintln!("{}{error}", usage::ERROR_PREFIX);
-            match error {
-                Error::Interrupted => ExitCode::from(130),
-                _ => ExitCode::FAILURE,
+            if matches!(error, Error::Interrupted) {
+                return ExitCode::from(130);
             }
+            // Ignore a failure here, because the command has just reported another error.
+            let _ = output::results::note_failure(&error);
+            ExitCode::FAILURE
         }
     }
 }

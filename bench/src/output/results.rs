@@ -4,10 +4,16 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use serde_json::Value;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
 use varve_harness::files::write_json;
 use varve_harness::{Error, Result};
 use varve_migrate::output::Target;
+
+use super::figures;
+
+/// The files that this process has begun and given up.
+static UNFINISHED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// The files of every command that measures.
 #[derive(Debug, Clone, Args)]
@@ -91,11 +97,24 @@ pub(crate) fn replaceable(path: &Path) -> Option<PathBuf> {
 impl Drop for ResultFile {
     fn drop(&mut self) {
         if let Some(path) = self.path.as_ref().filter(|_| self.is_partial) {
+            UNFINISHED.lock().push(path.clone());
             let path = path.display();
             let advice = self.advice;
             eprintln!("varve-bench: the results so far are in {path}. {advice}.");
         }
     }
+}
+
+/// Adds the error that has ended the command to the `failures` of its unfinished files.
+pub(crate) fn note_failure(error: &Error) -> Result<()> {
+    for path in UNFINISHED.lock().drain(..) {
+        let mut document = read(&path)?;
+        let mut failures = figures::list(&document["failures"]).to_vec();
+        failures.push(json!(error.to_string()));
+        document["failures"] = failures.into();
+        replace(&path, document, false)?;
+    }
+    Ok(())
 }
 
 /// Reads a file of results.
@@ -106,8 +125,6 @@ pub(crate) fn read(path: &Path) -> Result<Value> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -69,13 +69,17 @@ impl Runner {
         };
         let machine = Machine::describe(data.as_deref()).under(conditions);
         println!("{machine}; commit {}", commit());
+        let document = summary::document(&machine, flags, &[(); 0]);
+        let mut file = ResultFile::new(to.json.as_deref());
+        // The results of an earlier run must not pass for those of a command that fails.
+        file.save(document.clone())?;
         Ok(Self {
             spawn: spawn.cloned().unwrap_or_default(),
-            document: summary::document(&machine, flags, &[(); 0]),
+            document,
             failures: Vec::new(),
             plots: to.plots.clone(),
             profiles: None,
-            file: ResultFile::new(to.json.as_deref()),
+            file,
             neighbours: spawn.map(|_| Neighbours::watch()),
             has_run_alone: Cell::new(false),
             conditions,
@@ -126,14 +130,6 @@ impl Runner {
         if !self.failures.contains(&reason) {
             self.failures.push(reason);
             self.document["failures"] = json!(self.failures);
-        }
-    }
-
-    /// Notes the error that ends the command, so that the JSON has it, and not an earlier run's results.
-    pub(crate) fn keep_error(&mut self, error: &Error) {
-        if !matches!(error, Error::Interrupted) {
-            self.fail(error.to_string());
-            self.has_open_results = true;
         }
     }
 

@@ -64,8 +64,7 @@ pub(crate) async fn measure(
     }
     summary::print_runs(&runs);
     costs::print(runs.iter().map(|run| (run.label(), &run.costs)));
-    measured.inspect_err(|error| runner.keep_error(error))?;
-    Ok(medians)
+    measured.map(|()| medians)
 }
 
 /// Measures each side once per repeat. Each repeat starts with another side than the previous one.

@@ -9,7 +9,7 @@ use varve_engine::btree::page::PAGE_BYTES;
 use varve_harness::cluster::LocalCluster;
 use varve_harness::http::Metrics;
 use varve_harness::member::Member;
-use varve_harness::process::free_ports;
+use varve_harness::ports::free_ports;
 
 use crate::{bench, fail, read, text};
 
@@ -210,12 +210,16 @@ fn a_point_at_which_operations_failed_is_marked_and_gets_a_warning() {
 fn the_json_has_the_reason_why_a_node_did_not_start() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("a.json");
-    for flag in [
-        "--varve-arg=--wal-group-kib=1",
-        "--vary varve:wal-group-kib=1",
+    let flag = "--varve-arg=--wal-group-kib=1";
+    let other = |name| bench(folder.path(), &format!("{name} {flag} --varve {}", varve()));
+    for mut command in [
+        on_new_nodes(folder.path(), &format!("load --nodes 1 {flag}")),
+        on_new_nodes(folder.path(), "load --nodes 1 --vary varve:wal-group-kib=1"),
+        other("watch varve"),
+        other("leases"),
+        other("growth"),
     ] {
         std::fs::write(&file, r#"{"complete": true}"#).unwrap();
-        let mut command = on_new_nodes(folder.path(), &format!("load --nodes 1 {flag}"));
         assert!(!command.output().unwrap().status.success());
         let result = read(&file);
         assert_eq!(result["complete"], false);

@@ -97,16 +97,9 @@ impl Experiment {
             .unwrap_or_else(|| temporary.path().join("run"));
         let mut file = ResultFile::with_advice(json, "`engines` and `replay` go on with --resume");
         for (repeat, point) in self.plan.turns() {
-            match self.measure_point(point, repeat, &base, plots).await {
-                Ok(document) => outcomes.push(Outcome { point, document }),
-                Err(error) => {
-                    let mut document = self.document(outcomes);
-                    document["failures"] = json!([error.to_string()]);
-                    file.save(document)?;
-                    return Err(error);
-                }
-            }
             file.save(self.document(outcomes))?;
+            let document = self.measure_point(point, repeat, &base, plots).await?;
+            outcomes.push(Outcome { point, document });
         }
         file.finish(self.document(outcomes))
     }
