@@ -72,7 +72,7 @@ spec:
                   matchLabels: {app: varve}
       containers:
         - name: varve
-          image: varve:0.5.0
+          image: varve:0.6.0
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
