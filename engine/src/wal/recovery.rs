@@ -14,6 +14,7 @@
 //! | the last group starts with intact records, and nothing proves it was durable | `TornGroup` | the same |
 //! | a file for the next segment without header and records | `HalfPreparedSegment` | used as the next segment |
 //! | a group is not intact, and something proves it was durable | `DamagedMiddle` | error; nothing is changed |
+//! | the last segment has records, but no room for its seal record: its file was cut short | `DamagedMiddle` | error; nothing is changed |
 //! | a segment has no valid header, but others or records follow it; or it does not follow its predecessor | `DamagedHeader` | error; nothing is changed |
 //! | a number is missing, or a sealed segment has no successor | `MissingSegment` | error; nothing is changed |
 //! | a header has another cluster id | `ForeignCluster` | error; nothing is changed |
@@ -123,6 +124,7 @@ pub(super) fn recover(
     } else if walk.last_kind == KIND_SEAL {
         return Err(missing(dir, last.number + 1, walk.lsn));
     }
+    check_not_cut_short(last, &walk)?;
     let (case, truncated_bytes) = cut_tail(last, &walk)?;
     // The last group may have been written but not synced when the process exited. From now on it
     // counts as durable, so it is written again and synced. A sync alone is not enough: after a
@@ -412,6 +414,21 @@ impl<'s> LogWalk<'s> {
             Some(bad),
         ))
     }
+}
+
+/// Fails if the intact groups of the last segment leave no room for its seal record. A commit always
+/// leaves that room, so the end of the file is missing, as after an incomplete copy.
+fn check_not_cut_short(last: &Segment, walk: &LogWalk<'_>) -> Result<()> {
+    let has_room = walk.lsn + disk::BLOCK_BYTES as u64 <= last.limit_lsn();
+    if has_room || walk.last_kind == KIND_SEAL || walk.lsn == last.base_lsn {
+        return Ok(());
+    }
+    let message = format!(
+        "the file was cut short after {} bytes, so later records may be missing. Nothing was changed: bring the whole file back, or set the directory aside and restore it from a backup",
+        last.file_bytes
+    );
+    let lsn = Some(walk.lsn);
+    Err(unrecoverable(Case::DamagedMiddle, &last.path, message, lsn))
 }
 
 /// Zeroes the remains of a torn group. Returns how the log ended, and how many bytes were

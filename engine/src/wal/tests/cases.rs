@@ -245,6 +245,17 @@ fn corruption_in_the_middle_of_the_log_fails_the_open() {
 }
 
 #[test]
+fn a_last_segment_that_was_cut_short_after_a_group_fails_the_open() {
+    let (clean, at) = five_groups();
+    for length in [at[3], at[3] - 100, at[3] + 100] {
+        let disk = clean.crash_now(1);
+        file(&disk, &segment(1)).truncate(length).unwrap();
+        let message = refused(&disk, IDENTITY, Case::DamagedMiddle);
+        assert!(message.contains("was cut short"), "{message}");
+    }
+}
+
+#[test]
 fn a_durability_marker_distinguishes_a_corrupt_last_group_from_a_torn_write() {
     let (disk, at) = five_groups();
     let (mut wal, ..) = open(&disk).unwrap();
