@@ -1,6 +1,6 @@
 //! The checksums of entries: no read returns a changed byte, and a damaged value costs only itself.
 
-use std::ops::Bound::Unbounded;
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::{ControlFlow, Range};
 
 use varve_engine::backend::{
@@ -321,6 +321,61 @@ fn a_key_that_changes_after_its_first_read_is_not_reported_as_absent() {
 fn a_batch_does_not_take_a_changed_key_for_absent() {
     let store = with_changed_key();
     assert!(fails(store.begin().unwrap().get(TREE, CHANGED_KEY)));
+}
+
+#[test]
+fn no_scan_or_count_misses_a_key_that_has_changed_to_lie_beside_its_range() {
+    let range = (Included(&b"0007/m"[..]), Excluded(&b"0007/n"[..]));
+    let keys = ["0007/ma first", "0007/mb second", "0007/mc third"];
+    let changes = [("ma first", b"l"), ("mc third", b"n")];
+    let directions = [Direction::Forward, Direction::Backward];
+    for (length, (old, new)) in LENGTHS.iter().flat_map(|it| changes.map(|to| (*it, to))) {
+        let changed = || {
+            let (disk, store) = build(length);
+            publish(&store, |batch| {
+                for key in keys {
+                    batch.put(TREE, key.as_bytes(), &value(0, length)).unwrap();
+                }
+            });
+            store.checkpoint().unwrap();
+            let read = store.snapshot().unwrap();
+            assert_eq!(read.sums(TREE, range).unwrap().entries, 3);
+            overwrite(&disk, offset_of(&disk, old.as_bytes()), new);
+            read
+        };
+        for direction in directions {
+            let visit = &mut |_: &[u8], _: &[u8]| ControlFlow::Continue(());
+            let scanned = changed().scan(TREE, range, direction, visit);
+            assert!(fails(scanned), "{length}, {old}, {direction:?}");
+        }
+        assert!(fails(changed().sums(TREE, range)), "{length}, {old}");
+    }
+}
+
+#[test]
+fn no_changed_head_of_a_slot_moves_the_end_of_a_scan() {
+    let (disk, store) = build(LENGTHS[0]);
+    store.checkpoint().unwrap();
+    let (start, end) = (b"0010".to_vec(), b"0020".to_vec());
+    let bytes = bytes_of(&disk);
+    let leaf = offset_of(&disk, &value(15, LENGTHS[0])) / PAGE_BYTES * PAGE_BYTES;
+    drop(store);
+    // The slots follow the page's header.
+    for (offset, byte) in bytes.iter().enumerate().skip(leaf + 32).take(200) {
+        let disk = disk.crash_now(0);
+        let store = open(&disk).unwrap();
+        let read = store.snapshot().unwrap();
+        scan(&*read).unwrap();
+        overwrite(&disk, offset, &[byte ^ 2]);
+        let mut keys = Vec::new();
+        let bounds = (Included(&start[..]), Excluded(&end[..]));
+        let scanned = read.scan(TREE, bounds, Direction::Forward, &mut |key, _| {
+            keys.push(key.to_vec());
+            ControlFlow::Continue(())
+        });
+        let is_right = keys == Vec::from_iter((10..20).map(key));
+        assert!(is_right || fails(scanned), "offset {}", offset - leaf);
+    }
 }
 
 #[test]

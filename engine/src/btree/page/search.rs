@@ -42,6 +42,13 @@ impl TreePage {
         }
     }
 
+    /// Returns whether `slot` or the one before it has another head than its key. A search that has
+    /// ended there may have been misled, and no checksum of an entry covers its head.
+    pub(crate) fn has_wrong_head_beside(&self, slot: usize) -> bool {
+        let is_wrong = |at: usize| at < self.count() && self.head(at) != head_of(self.suffix(at));
+        is_wrong(slot.wrapping_sub(1)) || is_wrong(slot)
+    }
+
     fn find_from(&self, first: usize, key: &[u8]) -> Result<usize, usize> {
         let (low, suffix) = self.find_head(first, key)?;
         self.find_among_equal_heads(low, head_of(suffix), suffix)

@@ -5,7 +5,7 @@ mod keys;
 mod path;
 pub(super) mod sums;
 
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, Range};
 
 use self::ahead::Ahead;
 use super::file::{SLOT_LINES, StateView};
@@ -121,10 +121,45 @@ impl<'v> LeafWalk<'v> {
         Ok(page)
     }
 
+    /// Returns the slots of `leaf` within `bounds`. Fails if a change of the leaf may have misled the
+    /// search for them, except in the key beyond their end. Afterwards `key` begins with the leaf's prefix.
+    #[inline]
+    fn verified_slots(
+        &self,
+        root: &Root,
+        leaf: &'v TreePage,
+        bounds: Bounds<'_>,
+        key: &mut Vec<u8>,
+    ) -> Result<Range<usize>> {
+        self.view.verify_old_leaf(leaf)?;
+        let slots = leaf.slots_within(bounds);
+        let is_misled = |bound, slot| bound != Bound::Unbounded && leaf.has_wrong_head_beside(slot);
+        let is_unsure =
+            slots.is_empty() || is_misled(bounds.0, slots.start) || is_misled(bounds.1, slots.end);
+        let (start, first, before) = match self.direction {
+            Direction::Forward => (bounds.0, slots.start, slots.start.wrapping_sub(1)),
+            Direction::Backward => (bounds.1, slots.end.wrapping_sub(1), slots.end),
+        };
+        let has_before = before < leaf.count();
+        let starts_at_edge = start != Bound::Unbounded && !has_before;
+        self.verify_leaf(root, leaf, starts_at_edge || is_unsure)?;
+        key.clear();
+        key.extend_from_slice(leaf.prefix());
+        if has_before && !slots.is_empty() {
+            key.extend_from_slice(leaf.suffix(first));
+            // No key can be missing before the one that equals the bound.
+            if start != Bound::Included(&key[..]) {
+                verify_neighbour(self.view, leaf, before, key)?;
+            }
+        }
+        Ok(slots)
+    }
+
     /// Fails if `leaf` or a branch above it may hide entries, because it has changed since its first read.
     ///
-    /// The entries that a scan visits have checksums, and the parent has their count. So only a scan
-    /// that is `at_edge` of the leaf's keys, or finds none, must verify whole pages.
+    /// The entries that a scan visits and their neighbours have checksums, and the parent has their
+    /// count. So only a scan that is `at_edge` of the leaf's keys, or finds none, must verify whole
+    /// pages.
     fn verify_leaf(&self, root: &Root, leaf: &'v TreePage, at_edge: bool) -> Result<()> {
         let parent = self.branches.last();
         let sums = parent.map_or(root.sums, |(page, index)| page.child(*index).sums);
@@ -263,22 +298,18 @@ fn walk<'v>(
     let mut leaf = Some(walk.start(top, bounds)?);
     let mut bounds = bounds;
     while let Some(page) = leaf {
-        view.verify_old_leaf(page)?;
         walk.read_ahead();
-        let range = page.slots_within(bounds);
-        // If the end bound lies in this leaf, the scan stops here.
-        let (start, is_at_edge, ends) = match direction {
-            Direction::Forward => (&mut bounds.0, range.start == 0, range.end < page.count()),
-            Direction::Backward => (&mut bounds.1, range.end == page.count(), range.start > 0),
+        let range = walk.verified_slots(root, page, bounds, &mut key)?;
+        // If the end bound lies in this leaf, the scan stops at the slot `beyond`.
+        let (start, beyond) = match direction {
+            Direction::Forward => (&mut bounds.0, range.end),
+            Direction::Backward => (&mut bounds.1, range.start.wrapping_sub(1)),
         };
+        let ends = beyond < page.count();
         // The start bound does not apply to the following leaves.
-        let has_start = std::mem::replace(start, Bound::Unbounded) != Bound::Unbounded;
-        let starts_at_edge = has_start && is_at_edge;
-        walk.verify_leaf(root, page, starts_at_edge || range.is_empty())?;
+        *start = Bound::Unbounded;
         let next = walk.siblings().next().filter(|_| !ends);
-        key.clear();
-        key.extend_from_slice(page.prefix());
-        let prefix = key.len();
+        let prefix = page.prefix().len();
         let slot = |step: usize| match direction {
             Direction::Forward => range.start + step,
             Direction::Backward => range.end - 1 - step,
@@ -315,6 +346,9 @@ fn walk<'v>(
             }
         }
         if ends {
+            if !range.is_empty() {
+                verify_neighbour(view, page, beyond, &mut key)?;
+            }
             return Ok(());
         }
         leaf = match walk.next() {
@@ -323,6 +357,24 @@ fn walk<'v>(
         };
     }
     Ok(())
+}
+
+/// Fails if the key in `slot` has changed, so that it may belong to the range beside it. `key` begins
+/// with the leaf's prefix, and is overwritten after it.
+fn verify_neighbour<'v>(
+    view: StateView<'v>,
+    leaf: &'v TreePage,
+    slot: usize,
+    key: &mut Vec<u8>,
+) -> Result<()> {
+    let entry = view.entry(leaf, slot);
+    if entry.checked_place().is_some() {
+        // The entry's checksum needs its value, which may be damaged by itself, or only on the disk.
+        return view.verify_again(leaf);
+    }
+    key.truncate(leaf.prefix().len());
+    key.extend_from_slice(leaf.suffix(slot));
+    view.verify_cell(key, &entry)
 }
 
 /// Returns whether a scan reads this value ahead. Long overflow runs are excluded: they already

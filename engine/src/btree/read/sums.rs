@@ -71,12 +71,13 @@ pub(crate) fn within(view: StateView<'_>, root: &Root, bounds: Bounds<'_>) -> Re
     Ok(minus(below_end, below_start))
 }
 
-/// Returns the entry and byte counts over the entries before `start`.
+/// Returns the entry and byte counts over the entries before `start`. Verifies each page again, because
+/// no entry's checksum covers the result.
 fn before(view: StateView<'_>, root: PageNumber, start: Bound<&[u8]>) -> Result<Sums> {
     let mut sums = Sums::default();
     let mut number = root;
     for _ in 0..MAX_DEPTH {
-        let page = view.page(number)?;
+        let page = view.intact_page(number)?;
         if page.is_leaf() {
             return Ok(plus(sums, view.leaf_sums(page, 0..page.lower_slot(start))));
         }
