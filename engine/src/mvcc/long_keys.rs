@@ -208,9 +208,10 @@ impl<S: Deref<Target: Read>> LongKeys<S> {
     /// Returns whether a scan of `tree` must look into the trie.
     fn scans_trie(&self, tree: TreeId, bounds: Bounds<'_>) -> bool {
         match self.last_node {
+            Some(UNKNOWN_NODE) if self.is_vacant => false,
             // Of the pieces of deletions, only those in the order of keys can be long.
             Some(_) if tree == TRIE => !is_empty((bounds.0, Excluded(&[1]))),
-            Some(UNKNOWN_NODE) => !self.is_vacant && matches!(tree, LATEST | DEAD | LEASED),
+            Some(UNKNOWN_NODE) => matches!(tree, LATEST | DEAD | LEASED),
             last_node => last_node.is_some() && takes_long_keys(tree),
         }
     }

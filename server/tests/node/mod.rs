@@ -19,6 +19,7 @@ mod leases;
 mod lock_command;
 mod locks;
 mod logins;
+mod lost_keys;
 mod memory;
 mod metrics;
 mod migration;

@@ -27,8 +27,9 @@ use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::keys::Revision;
 use crate::mvcc::reply::ReplyBudget;
 use crate::mvcc::store::{CommandResponse, Reply, WriteTxn};
+use crate::mvcc::usage::leased_bytes;
 use crate::mvcc::write::BatchWriter;
-use crate::mvcc::{LATEST, UNDO_LOG, lease, long_keys, txn};
+use crate::mvcc::{LATEST, LEASED, UNDO_LOG, lease, long_keys, txn};
 
 /// A way to apply a command that has met damage. Each one needs less of the store than the one
 /// before it.
@@ -233,6 +234,13 @@ impl Way<'_, '_> {
         let keys = self.keys_of_lease(id)?;
         for key in &keys {
             self.delete_key(key, Action::Expire)?;
+            // A lost key must not pass to the next lease with this id.
+            let entry = lease::leased_key(id, key);
+            let is_left = unless_damaged(self.writer.batch.peek(LEASED, &entry))?;
+            if is_left.is_some_and(|it| it.is_some()) {
+                self.writer.batch.delete(LEASED, &entry)?;
+                (self.writer.state.usage).remove_live(leased_bytes(key.len()));
+            }
             if is_own == Some(true) && key.ends_with(b"/") {
                 let end = KeyRange::prefix_end(key);
                 self.delete(KeyRange::Between(key, &end), Action::Silent)?;

@@ -170,6 +170,11 @@ impl BatchWriter<'_> {
             return check_unmarked(&*self.batch, range);
         }
         for key in &marked_keys(&*self.batch, range)? {
+            // A record that is still there may be in the hash and in a lease, and nobody can tell its share.
+            let found = self.batch.peek(LATEST, key)?;
+            if found.is_some_and(|it| it.length != LOST.len()) {
+                return check_not_lost(LATEST, key, LOST);
+            }
             let revision = self.next_revision();
             self.remove_mark(key)?;
             self.put_tombstone(key, revision)?;

@@ -106,7 +106,13 @@ impl Store {
             losses.push(Loss::LongKeys);
         }
         let view = self.view();
-        names.extend(marked_keys(view.read(), KeyRange::From(b""))?);
+        // A mark within a lost leaf tells nothing new, and may be a boundary instead of a key.
+        let is_told = |key: &[u8]| {
+            !long_keys::is_long(key)
+                && (losses.iter()).any(|it| matches!(it, Loss::Keys(span) if span.contains(key)))
+        };
+        let marked = marked_keys(view.read(), KeyRange::From(b""))?;
+        names.extend(marked.into_iter().filter(|key| !is_told(key)));
         names.sort_unstable();
         names.dedup();
         let mut keys = Vec::new();
