@@ -135,6 +135,9 @@ impl Import {
         let auth = EtcdAuth::read(&database)?;
         let checked = auth.enabled_at();
         let mut auth = auth.convert(is_single, &mut notes)?;
+        if let Some(nodes) = &nodes {
+            nodes::check_guard(nodes, &auth)?;
+        }
         let users = auth.users().count();
         let mut keys = 0;
         let mut leases = 0;

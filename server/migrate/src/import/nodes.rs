@@ -6,11 +6,11 @@ use std::path::Path;
 use crc32c::crc32c;
 use prost::Message;
 use varve_engine::mvcc::BatchOptions;
-use varve_raft::{v2_prefix, wall_clock};
+use varve_raft::{Auth, v2_prefix, wall_clock};
 use varve_types::{Command, MAX_LEASE_TTL, MAX_LONG_KEY_BYTES, PutRequest, RequestOp, TxnRequest};
 
 use super::store::{APPLIED, Loader, accept};
-use crate::error::{Result, damaged, io_failed};
+use crate::error::{Result, damaged, io_failed, refuse};
 use crate::etcd::nodes::{NodeStore, V2Node};
 use crate::etcd::wal::{Tail, files_in};
 
@@ -52,6 +52,20 @@ pub(super) fn read(snap_dir: &Path, wal_dir: &Path) -> Result<NodeStore> {
 /// Returns how many files and directories a member of etcd has in its v2 store.
 pub(crate) fn count(snap_dir: &Path, wal_dir: &Path) -> Result<usize> {
     Ok(keys_of(&read(snap_dir, wal_dir)?).len())
+}
+
+/// Fails if the import would open keys to everybody that etcd's v2 API guards with its own users.
+pub(super) fn check_guard(store: &NodeStore, auth: &Auth) -> Result<()> {
+    let is_guarded = (store.get("/2/enabled")).is_some_and(|it| it.value == "true");
+    if is_guarded && !auth.is_enabled() && !keys_of(store).is_empty() {
+        refuse!(
+            "users of etcd's v2 API guard its keys, but Varve takes only the users of v3, whose \
+             authentication is off. So everybody could read and write these keys. In etcd, run \
+             `etcdctl auth enable`, or accept that with `ETCDCTL_API=2 etcdctl auth disable`. Then \
+             import again"
+        );
+    }
+    Ok(())
 }
 
 /// Returns the users' files and directories, each with the index of its creation and its key.
@@ -184,6 +198,20 @@ mod tests {
         let file = SnapshotFile { checksum, data }.encode_to_vec();
         std::fs::write(snap_dir.join("0.snap"), file).unwrap();
         assert_eq!(read(&snap_dir, &wal_dir).unwrap().time, time);
+    }
+
+    #[test]
+    fn keys_that_only_the_users_of_v2_guard_are_refused() {
+        let check = |keys: &str, is_enabled: bool| {
+            let users = format!(r#"{{"Children":{{"enabled":{{"Value":"{is_enabled}"}}}}}}"#);
+            let json = format!(r#"{{"Root":{{"Children":{{"1":{keys},"2":{users}}}}}}}"#);
+            check_guard(&NodeStore::load(json.as_bytes()).unwrap(), &Auth::default())
+        };
+        let secret = r#"{"Children":{"secret":{"Value":"v"}}}"#;
+        let refusal = check(secret, true).unwrap_err().to_string();
+        assert!(refusal.contains("etcdctl auth enable"), "{refusal}");
+        check(secret, false).unwrap();
+        check("{}", true).unwrap();
     }
 
     #[test]
