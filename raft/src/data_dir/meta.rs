@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use varve_engine::mvcc::{SnapshotSource, View};
-use varve_types::{ClusterVersion, DecodeError, Reader};
+use varve_types::{ClusterVersion, DecodeError, Reader, Rule};
 
 use crate::auth::Auth;
 use crate::error::RaftError;
@@ -31,9 +31,13 @@ pub fn auth(view: &View) -> Result<Auth, RaftError> {
     })
 }
 
-/// Returns `source`, which streams `view`, without the key that signs tokens. So a backup is no
-/// credential of the running cluster. Fails if users and roles cannot be read.
-pub fn without_token_key(source: SnapshotSource, view: &View) -> Result<SnapshotSource, RaftError> {
+/// Returns `source`, which streams `view`, as a backup. It lacks the key that signs tokens, so it is no
+/// credential of the running cluster. A release that lacks its cluster version rejects it. Fails if
+/// the members, users and roles cannot be read.
+pub fn as_backup(mut source: SnapshotSource, view: &View) -> Result<SnapshotSource, RaftError> {
+    if members(view)?.is_some_and(|it| it.cluster_version().has(Rule::V2Prefix)) {
+        source = source.with_newer_records();
+    }
     let mut auth = auth(view)?;
     auth.retire_key();
     let mut bytes = Vec::new();

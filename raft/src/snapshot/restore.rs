@@ -19,7 +19,8 @@ use varve_engine::mvcc::{
 };
 use varve_engine::wal::{Identity, Wal, WalConfig};
 use varve_types::{
-    Alarm, AlarmAction, AlarmRequest, Command, CompactionRequest, DeleteRangeRequest, PutRequest,
+    Alarm, AlarmAction, AlarmRequest, ClusterVersion, Command, CompactionRequest,
+    DeleteRangeRequest, PutRequest,
 };
 
 use crate::auth::Auth;
@@ -273,9 +274,10 @@ fn adopt_v2_keys(txn: &mut WriteTxn<'_>, former: &View) -> Result<(), RaftError>
     Ok(())
 }
 
-/// Returns the id of the new cluster. Every member computes the same one from the same backup.
+/// Returns the id of the new cluster. Every member computes the same one from the same backup,
+/// unless its release restores by other rules. Members whose states differ thus refuse each other.
 fn cluster_id(former: u64, backup: &SnapshotInfo, bump: i64) -> u64 {
-    let mut bytes = Vec::new();
+    let mut bytes = vec![ClusterVersion::NEWEST.0];
     for number in [backup.applied.term, backup.applied.index] {
         bytes.extend_from_slice(&number.to_le_bytes());
     }

@@ -335,6 +335,26 @@ fn an_upgrade_of_the_data_directory_layout_resumes_after_an_interruption_at_any_
     }
 }
 
+/// The fixture is a backup of a new cluster with the user root, the key `foo`, and the key `/a` of `/v2`.
+#[test]
+fn a_snapshot_of_stream_format_4_is_restored_with_its_users_and_its_prefix() {
+    let mut file = Vec::new();
+    let packed = include_bytes!("stream-4-snapshot.gz");
+    GzDecoder::new(&packed[..]).read_to_end(&mut file).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut reader = SnapshotFileReader::new(&file[..], file.len() as u64).unwrap();
+    restore(&config(dir.path()), &mut reader).unwrap();
+    let node = Node::start(config(dir.path()), Box::new(NoTransport), Box::new(())).unwrap();
+    let view = read(node.handle()).unwrap();
+    view.check().unwrap();
+    for key in [&b"foo"[..], b"_varve/v2/a"] {
+        assert!(view.get(key, |kv| kv.value == b"bar").unwrap().unwrap());
+    }
+    let prefix = varve_raft::v2_prefix::stored(&view).unwrap();
+    assert_eq!(prefix.unwrap(), b"_varve/v2");
+    assert_eq!(node.handle().auth().users().count(), 1);
+}
+
 /// Without checkpoints, all pages of a large store would be dirty at once.
 #[test]
 fn restoring_a_snapshot_checkpoints_the_store_before_the_load_is_complete() {

@@ -18,7 +18,7 @@ use varve_engine::mvcc::MvccError;
 use varve_engine::mvcc::{SnapshotInfo, SnapshotSource};
 use varve_migrate::MigrateError;
 use varve_protocol::{ErrorCode, SnapshotBase, WireError};
-use varve_raft::without_token_key;
+use varve_raft::as_backup;
 use varve_types::{ApiError, Need, ResponseHeader};
 
 use super::Guarded;
@@ -68,7 +68,7 @@ impl Guarded {
                 source.map_err(|error| self.wire_error(&error, &view))?
             }
         };
-        let mut source = without_token_key(source, &view).map_err(internal)?;
+        let mut source = as_backup(source, &view).map_err(internal)?;
         drop(view);
         let before = self.node.backend().stats();
         let next = |sent: u64| {

@@ -43,6 +43,26 @@ async fn v2_neither_shows_nor_deletes_the_keys_of_the_other_apis() {
 }
 
 #[test]
+fn the_last_release_can_read_a_snapshot_only_while_it_would_find_the_keys_of_v2() {
+    // After the file's header, and the length, checksum, number and kind of the first chunk.
+    const FORMAT_AT: usize = 16 + 4 + 13;
+    let format = |cluster: &Cluster| {
+        let file = cluster.path().join("snapshot");
+        ctl(
+            &cluster.members[0],
+            &format!("snapshot save {}", file.display()),
+        );
+        std::fs::read(file).unwrap()[FORMAT_AT]
+    };
+    let (before, _upgrade) = start_before_upgrade();
+    assert_eq!(format(&before), 3);
+    drop(before);
+    let new = Cluster::start(1, &[]);
+    assert_eq!(status(&new.members[0], "PUT", "/key"), 201);
+    assert_eq!(format(&new), 4);
+}
+
+#[test]
 fn an_upgrade_or_a_restore_keeps_the_keys_that_v2_has_written_without_a_prefix() {
     for path in ["/service/leader", "/top"] {
         let (cluster, upgrade) = start_before_upgrade();

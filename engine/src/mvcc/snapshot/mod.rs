@@ -44,6 +44,8 @@ pub use increment::IncrementSink;
 
 pub(super) const ORDER: [TreeId; 7] = [LATEST, DEAD, UNDO_LOG, LEASES, LEASED, TIMES, META];
 pub(super) const FORMAT: u8 = 3;
+/// The same layout, for records of META that release 0.5.0 would misread.
+const NEWER_RECORDS_FORMAT: u8 = 4;
 const CRC_BYTES: usize = 4;
 /// Byte offset of the body in a snapshot chunk, after checksum, sequence number and kind.
 pub(super) const BODY_AT: usize = CRC_BYTES + 8 + 1;
@@ -66,8 +68,8 @@ pub struct SnapshotInfo {
 }
 
 impl SnapshotInfo {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.push(FORMAT);
+    fn encode(&self, format: u8, out: &mut Vec<u8>) {
+        out.push(format);
         self.applied.encode_field(out);
         out.extend_from_slice(&self.revision.to_le_bytes());
         out.extend_from_slice(&self.compacted.to_le_bytes());
@@ -75,7 +77,8 @@ impl SnapshotInfo {
     }
 
     pub(super) fn decode(body: &[u8]) -> Result<Self> {
-        if let Some(found) = body.first().filter(|found| **found != FORMAT) {
+        let is_unknown = |found: &&u8| !matches!(**found, FORMAT | NEWER_RECORDS_FORMAT);
+        if let Some(found) = body.first().filter(is_unknown) {
             return Err(MvccError::Format {
                 what: "the snapshot",
                 found: *found,
@@ -140,6 +143,7 @@ pub struct SnapshotSource {
     increment: Option<Increment>,
     /// The name of a record of META, and the bytes that the snapshot has in its place.
     replaced: Option<(Vec<u8>, Vec<u8>)>,
+    format: u8,
 }
 
 impl SnapshotSource {
@@ -157,6 +161,7 @@ impl SnapshotSource {
             done: false,
             increment: None,
             replaced: None,
+            format: FORMAT,
         }
     }
 
@@ -166,6 +171,13 @@ impl SnapshotSource {
     pub fn replacing(self, name: &[u8], value: Vec<u8>) -> Self {
         let replaced = Some((name.to_vec(), value));
         Self { replaced, ..self }
+    }
+
+    /// Makes release 0.5.0 reject the snapshot, because it would misread the records of another layer.
+    #[must_use]
+    pub fn with_newer_records(self) -> Self {
+        let format = NEWER_RECORDS_FORMAT;
+        Self { format, ..self }
     }
 
     /// Describes the snapshot.
@@ -201,7 +213,7 @@ impl SnapshotSource {
             if let Some(increment) = &self.increment {
                 increment.base.encode(&mut chunk);
             }
-            self.info().encode(&mut chunk);
+            self.info().encode(self.format, &mut chunk);
         } else {
             self.entries(&mut chunk, max_bytes)?;
             if chunk.len() == body_at {

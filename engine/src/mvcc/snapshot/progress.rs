@@ -48,7 +48,7 @@ impl SnapshotCheck {
         self.position.encode(&mut out);
         let mut info = Vec::new();
         if let Some(known) = self.info() {
-            known.encode(&mut info);
+            known.encode(super::FORMAT, &mut info);
         }
         put_bytes(&mut out, &info);
         for count in self.counts {

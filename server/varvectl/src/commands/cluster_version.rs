@@ -72,7 +72,7 @@ fn check_hold(present: ClusterVersion, hold: ClusterVersion) -> CtlResult {
     if present > hold {
         bail!(
             "the cluster version has risen to {present} already, and it never falls: only a \
-             restored snapshot leads back to version {hold}"
+             snapshot that was saved at version {hold} leads back"
         );
     }
     Ok(())
