@@ -406,7 +406,7 @@ async fn a_mirror_starts_and_resumes_at_exactly_the_compacted_revision() {
 }
 
 #[tokio::test]
-async fn a_user_that_may_not_read_the_data_id_can_run_a_mirror() {
+async fn a_user_that_may_read_only_the_prefix_can_run_a_mirror() {
     let source = Cluster::start(1, &[]);
     let destination = source.start_another(1, &[]);
     put(&source.client(), "a", "1").await;
@@ -415,7 +415,7 @@ async fn a_user_that_may_not_read_the_data_id_can_run_a_mirror() {
         "user add root:pw",
         "user add ada:pw",
         "role add reader",
-        "role grant-permission reader read / --from-key",
+        "role grant-permission reader read a --prefix",
         "user grant-role ada reader",
         "auth enable",
     ] {

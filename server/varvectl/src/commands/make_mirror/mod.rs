@@ -224,9 +224,22 @@ struct Mirror {
 }
 
 impl Mirror {
+    /// Returns a read that a user with a permission for the prefix alone may send to the source.
+    fn any_read(&self) -> RangeRequest<'_> {
+        let key = if self.from.is_empty() {
+            &b"\0"[..]
+        } else {
+            &self.from[..]
+        };
+        RangeRequest {
+            count_only: true,
+            ..RangeRequest::key(key)
+        }
+    }
+
     /// Mirrors changes from the progress marker on, until an error occurs.
     async fn run(&mut self) -> Result<!, Stop> {
-        let any = RangeRequest::key(MARKERS.as_bytes());
+        let any = self.any_read();
         let source = self.source.range(&any).await?.header;
         let mut marker = self.find_marker(source.cluster_id).await?;
         self.has_started |= marker.position.is_some();

@@ -85,7 +85,7 @@ impl Mirror {
     async fn has_revision(&self, revision: i64) -> Result<bool, Stop> {
         let any = RangeRequest {
             revision,
-            ..RangeRequest::key(MARKERS.as_bytes())
+            ..self.any_read()
         };
         match self.source.range(&any).await.map_err(Stop::from) {
             Err(Stop::Compacted) => Ok(false),
