@@ -94,7 +94,9 @@ impl Guarded {
         }
         let failed = |error| self.wire_error(&error, view);
         let revision = view.revision_at(time).map_err(failed)?;
-        match (revision, view.time_of(view.compacted()).map_err(failed)?) {
+        // The history of a store that was never compacted begins with its first write.
+        let first = view.compacted().max(2);
+        match (revision, view.time_of(first).map_err(failed)?) {
             (Some(revision), _) => Ok(RevisionAtResponse { revision }),
             (None, start) => Err(WireError {
                 message: match start {
