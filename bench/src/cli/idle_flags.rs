@@ -34,7 +34,7 @@ const NEEDS: &[(&str, &str, &str)] = &[
 const MEANINGLESS: &[(&str, &str)] = &[
     ("growth upkeep", "sweep read-ratio range-limit"),
     ("engines big phases replay", "rtt"),
-    ("compare-builds", "sweep compact-every varve"),
+    ("compare-builds", "sweep varve"),
     ("compare-builds upkeep leases", "etcd etcd-arg varve-etcd"),
 ];
 

@@ -10,8 +10,6 @@ use varve_harness::files::write_json;
 use varve_harness::{Error, Result};
 use varve_migrate::output::Target;
 
-use super::figures;
-
 /// The files that this process has begun and given up.
 static UNFINISHED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
@@ -109,7 +107,7 @@ impl Drop for ResultFile {
 pub(crate) fn note_failure(error: &Error) -> Result<()> {
     for path in UNFINISHED.lock().drain(..) {
         let mut document = read(&path)?;
-        let mut failures = figures::list(&document["failures"]).to_vec();
+        let mut failures = document["failures"].as_array().cloned().unwrap_or_default();
         failures.push(json!(error.to_string()));
         document["failures"] = failures.into();
         replace(&path, document, false)?;

@@ -4,6 +4,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
@@ -100,7 +101,19 @@ impl Runner {
         let mut runner = Self::new(spawn, to, summary::parameters(shape))?;
         runner.document["parameters"]["nodes"] = json!(nodes);
         summary::print_shape(shape);
+        runner.warn_of_late_compaction(shape, shape.duration);
         Ok(runner)
+    }
+
+    /// Warns if a measurement of `duration` ends before its first compaction.
+    pub(crate) fn warn_of_late_compaction(&mut self, shape: &LoadShape, duration: Duration) {
+        let length = shape.warmup + duration;
+        let is_timed = shape.properties.common().operations.is_none();
+        if is_timed && shape.compact_every.is_some_and(|every| every >= length) {
+            self.warnings.push(format!(
+                "no compaction runs, because each load ends after {length:?}: lower --compact-every"
+            ));
+        }
     }
 
     /// Starts a cluster. It must be dropped before [`Self::finish`].

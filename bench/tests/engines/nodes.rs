@@ -211,7 +211,12 @@ fn the_json_has_the_reason_why_a_node_did_not_start() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("a.json");
     let flag = "--varve-arg=--wal-group-kib=1";
-    let other = |name| bench(folder.path(), &format!("{name} {flag} --varve {}", varve()));
+    let other = |name| {
+        bench(
+            folder.path(),
+            &format!("{name} {flag} --json a.json --varve {}", varve()),
+        )
+    };
     for mut command in [
         on_new_nodes(folder.path(), &format!("load --nodes 1 {flag}")),
         on_new_nodes(folder.path(), "load --nodes 1 --vary varve:wal-group-kib=1"),

@@ -78,6 +78,7 @@ pub(crate) async fn run(args: &BuildsArgs) -> Result<bool> {
     let programs = binaries.map(|binary| Program::new(target, binary));
     let mut runner = Runner::of_load(Some(&args.spawn), &args.output, &args.shape, nodes)?;
     runner.document["parameters"]["builds"] = json!(args.builds);
+    runner.warn_of_late_compaction(&args.shape, BUILD_SLICE);
     println!("old: {old}, new: {new}; {nodes} node(s) each, {repeats} rounds");
     let mut rounds = Vec::new();
     for round in 1..=repeats {

@@ -69,6 +69,9 @@ impl Variation {
                 return refuse(&format!("name {engine} among the engines"));
             }
             for word in line.iter_mut().filter(|word| is_named(word)) {
+                if word.contains(&format!(":{setting}=")) {
+                    return refuse(&format!("{word} sets it too: leave one out"));
+                }
                 *word += &format!(":{setting}={value}");
             }
         } else if let Some(flag) = find(name).filter(|it| it.get_action().takes_values()) {
@@ -311,6 +314,12 @@ pub(super) mod tests {
             let plan = plan(line, &[varied], 1).unwrap();
             assert_eq!(plan.points[0].line.join(" "), expected);
         }
+    }
+
+    #[test]
+    fn a_varied_setting_is_refused_if_the_engines_name_has_it_too() {
+        assert!(plan("engines btree:gc_pace=5", &["btree:gc_pace=3"], 1).is_err());
+        assert!(plan("engines btree:deltas=true", &["btree:gc_pace=3"], 1).is_ok());
     }
 
     #[test]
