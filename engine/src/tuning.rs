@@ -74,6 +74,9 @@ pub(crate) const MAX_UNSYNCED_BYTES: usize = scaled(1 << 20, 256 << 10) as usize
 pub const BATCHES_PER_MAINTENANCE_STEP: u32 = 8;
 /// Retry interval of a write that has found the disk full.
 pub(crate) const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a batch of an embedded store may wait for disk space without progress, if it frees space or
+/// holds up a batch that does. It then fails. The time covers a checkpoint and the start of a vacuum.
+pub(crate) const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time without a job after which the applier counts as idle. Also the time between two checks for
 /// background maintenance.
 pub(crate) const APPLIER_IDLE_TIME: Duration = Duration::from_secs(1);
@@ -303,6 +306,9 @@ pub(crate) const OVERWRITE_ROOM_BYTES: u64 = 32 << 20;
 /// Bytes of disk space that must stay free when a file grows on a copy-on-write file system. Overwrites need
 /// new space there, and must remain possible so that a full store can delete entries and shrink.
 pub(crate) const GROWTH_ROOM_BYTES: u64 = 2 * OVERWRITE_ROOM_BYTES;
+/// Minimum free disk space for garbage collection and erasure on a copy-on-write file system. They stop
+/// early enough to leave room for deletions.
+pub(crate) const REWRITE_ROOM_BYTES: u64 = OVERWRITE_ROOM_BYTES.midpoint(GROWTH_ROOM_BYTES);
 /// Bytes that a probe for a disk quota asks for. Half of that still covers each threshold for a tight disk.
 pub(crate) const PROBE_BYTES: u64 = 2 * LOG_TIGHT_DISK_BYTES;
 /// The same without a working fallocate. The probe then writes, so it covers only the room for the log.

@@ -5,22 +5,23 @@
 //!
 //! | a single batch meets | result |
 //! |---|---|
-//! | a full disk | the batch waits. If it or a later batch only deletes or compacts, it may use the reserved space |
+//! | a full disk | the batch waits. If it or a later batch only deletes or compacts, it may use the reserved space, and is skipped after a timeout |
 //! | a damaged page | the store repairs or replaces the page if it can. Otherwise it skips the batch, makes a checkpoint, and then returns the error to its writer |
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::batch::{EMPTY_RECORD, makes_room};
+use super::batch::EMPTY_RECORD;
 use super::batch_store::{BatchStore, Logged, Room};
 use super::error::{DbError, Result};
 use super::gate::Gate;
 use super::pending::Waiter;
+use super::space_wait::SpaceWait;
 use crate::layered::LayeredStore;
 use crate::pipeline::Machine;
-use crate::threads::{Mutex, lock};
-use crate::wal::{Completion, Group};
+use crate::threads::{self, Mutex, lock};
+use crate::wal::{Completion, Group, WalError};
 
 /// Maximum number of logged write batches that are applied in one commit of the storage engine.
 pub(super) const MAX_BATCHES: usize = 4096;
@@ -38,6 +39,8 @@ pub(super) struct Batches<S: BatchStore> {
     pub(super) outputs: Vec<S::Output>,
     /// Number of batches still to be applied one at a time, after applying them as a group has failed.
     pub(super) singles: usize,
+    /// The wait for space that has begun since the last applied batch, if any.
+    pub(super) space_wait: Option<SpaceWait>,
 }
 
 /// Returns the write batch in `job`, or `None` if writing it to the log has failed.
@@ -52,6 +55,11 @@ pub(super) fn logged<T>(job: &Job<T>) -> Option<Logged<'_>> {
         },
         wants_replies: job.tag.wants_replies,
     })
+}
+
+/// Returns whether the log has rejected the batch in `job` for lack of space.
+fn found_log_full<T>(job: &Job<T>) -> bool {
+    matches!(job.result, Err(WalError::NoSpace(_)))
 }
 
 impl<S: BatchStore> Batches<S> {
@@ -78,15 +86,14 @@ impl<S: BatchStore> Batches<S> {
         }
     }
 
-    /// Applies `first`, which is the first of `jobs`. Returns the corruption error if the batch had
+    /// Applies `first`, which is the first of `jobs`. Returns the error for its writer if the batch had
     /// to be skipped.
     fn apply_alone(
         &mut self,
         first: Logged<'_>,
         jobs: &VecDeque<Job<S::Output>>,
     ) -> Result<Option<DbError>> {
-        let mut waiting = jobs.iter().map_while(logged);
-        let room = if waiting.any(|batch| makes_room(&batch)) {
+        let room = if jobs.iter().any(|job| job.tag.makes_room) {
             Room::Reserve
         } else {
             Room::Usual
@@ -95,22 +102,44 @@ impl<S: BatchStore> Batches<S> {
         let applied = lock(&self.store).apply_and_mend(first, room, &mut self.outputs);
         match applied {
             Err(damage) if damage.is_damage() => {
-                let passed = self.pass(first);
-                passed.map_err(|error| DbError::Stopped(format!("{damage}; then: {error}")))?;
+                self.pass(first, &damage)?;
                 Ok(Some(damage))
+            }
+            Err(full) if full.is_no_space() && room == Room::Reserve => {
+                self.time_out(first, full)?;
+                Ok(Some(DbError::DiskFull))
             }
             applied => applied.map(|()| None),
         }
     }
 
+    /// Skips `batch`, for which even the reserve is too small, if its wait has timed out. Fails with
+    /// `full` until then.
+    fn time_out(&mut self, batch: Logged<'_>, full: DbError) -> Result<()> {
+        let now = threads::now();
+        let used_bytes = self.gate.backend().stats().used_bytes;
+        let wait = self.space_wait.get_or_insert(SpaceWait::new(now));
+        if !wait.times_out(now, used_bytes) {
+            return Err(full);
+        }
+        // The batch keeps waiting if this checkpoint finds no space. A failure after the skip would stop the store.
+        self.gate.checkpoint()?;
+        self.pass(batch, &full)
+    }
+
     /// Skips `batch`: durably advances the store past it, without applying its changes.
-    fn pass(&mut self, batch: Logged<'_>) -> Result<()> {
+    fn pass(&mut self, batch: Logged<'_>, cause: &DbError) -> Result<()> {
         let empty = Logged {
             payload: EMPTY_RECORD,
             ..batch
         };
-        lock(&self.store).apply(&[empty], Room::Reserve, &mut Vec::new())?;
-        self.gate.checkpoint().map(drop)
+        let stopped = |error| DbError::Stopped(format!("{cause}; then: {error}"));
+        let applied = lock(&self.store).apply(&[empty], Room::Reserve, &mut Vec::new());
+        match applied {
+            Err(error) if error.is_no_space() => Err(error),
+            Err(error) => Err(stopped(error)),
+            Ok(()) => self.gate.checkpoint().map(drop).map_err(stopped),
+        }
     }
 
     /// Answers the first jobs, one for each of `answers`, and removes them.
@@ -129,6 +158,10 @@ impl<S: BatchStore> Batches<S> {
 
     /// Applies one or more of `jobs`, or prepares to apply them one by one.
     fn try_apply(&mut self, jobs: &mut VecDeque<Job<S::Output>>) -> Result<()> {
+        if jobs.front().is_some_and(found_log_full) && !self.gate.is_closed() {
+            Self::answer(&self.gate, jobs, std::iter::once(Err(DbError::DiskFull)));
+            return Ok(());
+        }
         let Some(first) = jobs.front().and_then(logged) else {
             self.refuse_first(jobs);
             return Ok(());
@@ -140,13 +173,14 @@ impl<S: BatchStore> Batches<S> {
                 return Ok(());
             }
         } else {
-            let damage = self.apply_alone(first, jobs)?;
+            let skipped = self.apply_alone(first, jobs)?;
             self.singles -= 1;
-            if let Some(damage) = damage {
-                Self::answer(&self.gate, jobs, std::iter::once(Err(damage)));
+            if let Some(error) = skipped {
+                Self::answer(&self.gate, jobs, std::iter::once(Err(error)));
                 return Ok(());
             }
         }
+        self.space_wait = None;
         Self::answer(&self.gate, jobs, self.outputs.drain(..).map(Ok));
         Ok(())
     }
@@ -195,6 +229,9 @@ impl<S: BatchStore> Machine for Batches<S> {
     }
 
     fn tidy(&mut self, now: Instant, is_idle: bool) -> Result<bool> {
+        if is_idle {
+            self.space_wait = None;
+        }
         self.gate.try_log_due_unsynced(now)?;
         if self.gate.maintenance_damage().is_some() {
             return Ok(false);

@@ -292,18 +292,6 @@ fn frees(command: &Command<'_>) -> bool {
     matches!(command, Command::DeleteRange(_) | Command::Compaction(_))
 }
 
-/// Returns whether `batch` only deletes or compacts, and so frees space.
-pub(super) fn makes_room(batch: &Logged<'_>) -> bool {
-    let mut deletes = false;
-    let mut adds = false;
-    let decoded = decode(batch, |_, command| {
-        deletes |= frees(&command);
-        adds |= !frees(&command);
-        Ok(())
-    });
-    decoded.is_ok() && deletes && !adds
-}
-
 /// Calls `apply` with each command of `batch` and its tree. Fails with [`DbError::Record`] if the record is
 /// malformed, and with the error of `apply`.
 pub(super) fn decode<'a>(

@@ -19,6 +19,7 @@ use super::gate::Gate;
 use super::pending::{Pending, Waiter};
 use crate::task::{Next, Task};
 use crate::threads::{self, Mutex};
+use crate::tuning::FULL_DISK_TIMEOUT;
 use crate::wal::{LogRequest, LogWriter};
 
 /// The log, which its thread shares with the callers. It is `None` while the store has no such thread.
@@ -54,7 +55,7 @@ pub(super) fn write<T>(
         && let Some(group) = gate.admit_alone(batch)
     {
         let guard = StopOnPanic(gate);
-        let (waiter, pending) = Waiter::new(wants_replies);
+        let (waiter, pending) = Waiter::of(batch, wants_replies);
         let finish = |job: Job<T>| {
             let batch = logged(&job);
             gate.assert_next(batch.as_slice());
@@ -103,6 +104,21 @@ impl<T> Task for LogTask<T> {
         let Ok(mut log) = self.log.lock() else {
             return Ok(Next::End);
         };
-        log.as_mut().map_or(Ok(Next::End), |it| it.turn(now))
+        let Some(writer) = log.as_mut() else {
+            return Ok(Next::End);
+        };
+        let next = writer.turn(now);
+        while writer.has_waited_for_space(now, FULL_DISK_TIMEOUT)
+            && must_make_way(writer)
+            && writer.finish_first()
+        {}
+        next
     }
+}
+
+/// Returns whether the first batch that waits for the log frees space, or holds up one that does.
+/// Commits without a sync never make way, because they are visible already.
+fn must_make_way<T>(writer: &LogWriter<Waiter<T>>) -> bool {
+    let may_fail = writer.waiting().next().is_some_and(|it| !it.is_published);
+    may_fail && writer.waiting().any(|it| it.makes_room)
 }

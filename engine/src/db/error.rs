@@ -31,9 +31,10 @@ pub type Result<T> = std::result::Result<T, DbError>;
 /// | [`ReadOnly`](Self::ReadOnly) | the store was opened read-only | has no effect |
 /// | [`InTransaction`](Self::InTransaction) | this thread holds the [`Transaction`](super::Transaction) of a `Kv` | has no effect |
 /// | [`Backend`](Self::Backend) or [`Mvcc`](Self::Mvcc) with [`Damaged`](BackendError::Damaged) | the write needs a damaged page | has no effect, and other writes go on |
+/// | [`DiskFull`](Self::DiskFull) | the write deletes or holds up a deletion, and has found no space for 10 s | has no effect, and other writes go on |
 /// | [`Wal`](Self::Wal), [`Backend`](Self::Backend), [`Stopped`](Self::Stopped) | the disk failed, now or earlier, or maintenance found corruption | is either fully applied or absent after the next open |
 ///
-/// On a full disk, a write to the log does not fail, but waits for space. Other operations fail,
+/// On a [full disk](super#a-full-disk), all other batches wait for space. Other operations fail,
 /// and can be retried: see [`DbError::is_no_space`].
 #[derive(Debug, Error)]
 #[non_exhaustive]
@@ -131,6 +132,12 @@ pub enum DbError {
         "a `retain` of this transaction failed or panicked, so the transaction was undone; repeat it"
     )]
     Poisoned,
+    /// The batch has found no space on a [full disk](super#a-full-disk). It has changed nothing.
+    #[error(
+        "the disk is full, so the batch was not applied; delete a range or fewer keys at a time, \
+         drop old snapshots, or free disk space"
+    )]
+    DiskFull,
     /// A rescue has copied all readable keys, but not these.
     #[error("the copy has all readable keys, but lacks {}", listed(lost))]
     Incomplete {
@@ -186,7 +193,7 @@ impl DbError {
     /// Returns whether the disk is full. The operation can be tried again once there is space.
     pub fn is_no_space(&self) -> bool {
         match self {
-            Self::Wal(WalError::NoSpace(_)) => true,
+            Self::Wal(WalError::NoSpace(_)) | Self::DiskFull => true,
             Self::Backend(error) => error.is_no_space(),
             #[cfg(feature = "revisions")]
             Self::Mvcc(MvccError::Backend(error)) => error.is_no_space(),
@@ -195,10 +202,11 @@ impl DbError {
         }
     }
 
-    /// Returns whether a page or an entry is damaged. [`Db::rescue`](super::Db::rescue) and
+    /// Returns whether a page, an entry or the log is damaged. [`Db::rescue`](super::Db::rescue) and
     /// [`Kv::rescue`](super::Kv::rescue) save the other keys.
     pub fn is_damage(&self) -> bool {
         match self {
+            Self::Wal(error) => error.is_damage(),
             Self::Backend(error) => error.is_damage(),
             #[cfg(feature = "revisions")]
             Self::Mvcc(error) => error.is_damage(),

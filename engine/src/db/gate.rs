@@ -179,7 +179,7 @@ impl<T> Gate<T> {
         let mut group = lock(&self.flow).spare_groups.pop().unwrap_or_default();
         batch.log(&mut group)?;
         let bytes = group.bytes();
-        let (waiter, pending) = Waiter::new(wants_replies);
+        let (waiter, pending) = Waiter::of(batch, wants_replies);
         let mut flow = lock(&self.flow);
         while !self.has_room(&flow, bytes, batch.adds())? {
             let waited = self.room.wait(flow);
@@ -357,6 +357,10 @@ impl<T> Gate<T> {
     /// Notes that the next batch waits for space in the store.
     pub(super) fn note_full_store(&self) {
         lock(&self.flow).is_store_full = true;
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        lock(&self.flow).queues.is_none()
     }
 
     /// Fails if the store is read-only or has stopped.

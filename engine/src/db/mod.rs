@@ -58,9 +58,13 @@
 //! [`Options::engine`] selects another engine than the B+tree.
 //!
 //! # A full disk
-//! A write waits while the log has no room for it. The log of a store that was just opened is short,
-//! and the reserved pages suffice for about 100 scattered deletions at a time, or fewer in a small store.
-//! So free space with ranges or with short batches of deletions.
+//! A batch waits while the log or the store has no room for it, and later batches wait behind it.
+//! Deletions and compactions may use reserved space. If one of them has found no room for 10 s, or is
+//! held up by a batch that has found none, that batch fails with [`DbError::DiskFull`].
+//!
+//! The reserve suffices for about 100 scattered deletions at a time, or fewer in a small store.
+//! So free space with ranges or with short batches of deletions. If the process is killed while a logged
+//! batch waits, the next open must apply it, and fails until there is room. A read-only open works.
 //!
 //! # Bulk loading
 //! [`Kv::load_sorted`] fills a map with sorted data. It writes each byte once, into full pages,
@@ -94,8 +98,9 @@
 //!    batches in flight. Writers wait at either limit.
 //! 4. After an error of log or store, all writes fail with [`DbError::Stopped`], and reads
 //!    continue. The next open recovers every acknowledged write.
-//! 5. A batch that hits a damaged page fails without affecting other batches. Its writer gets the
-//!    error only after a checkpoint has advanced past the batch, so no later open applies it.
+//! 5. A batch that hits a damaged page, or makes way on a full disk, fails without affecting other batches.
+//!    If it is in the log, its writer gets the error only after a checkpoint has advanced past it.
+//!    So no later open applies it.
 //!    [`Db::rescue`] and [`Kv::rescue`] copy the readable keys of a damaged store.
 //! 6. The directory stays locked until the database and the last of its readers are dropped.
 //! 7. A write that bypasses the log, which is a load or a large transaction, takes effect after all
@@ -125,6 +130,7 @@ mod rescue;
 mod revisioned;
 mod second_pass;
 mod settings;
+mod space_wait;
 mod table;
 mod tag;
 mod transaction;

@@ -102,6 +102,7 @@ pub(super) fn open<S: BatchStore>(
         gate: Arc::clone(&gate),
         outputs: Vec::new(),
         singles: 0,
+        space_wait: None,
     };
     open.spawn_task("apply", Applier::new(batches, job_queue))?;
     let owner = upkeep::DbOwner {

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, PoisonError};
 
+use super::batch::WriteBatch;
 use super::error::{DbError, Result};
 use crate::threads::{Condvar, Mutex, lock};
 
@@ -20,6 +21,7 @@ impl<T> Pending<T> {
     /// # Errors
     /// [`DbError::Wal`] or [`DbError::Stopped`] if the store stops before the batch is applied. The
     /// batch may or may not be in the log then. The next open applies it if it is.
+    /// [`DbError::DiskFull`] if the batch had to make way on a full disk. Later batches may still succeed.
     pub fn wait(self) -> Result<T> {
         let mut answer = lock(&self.0.answer);
         loop {
@@ -51,6 +53,8 @@ pub(super) struct Waiter<T> {
     pub(super) wants_replies: bool,
     /// Whether the store has the batch's changes already.
     pub(super) is_published: bool,
+    /// Whether the batch only deletes or compacts.
+    pub(super) makes_room: bool,
 }
 
 impl<T> Waiter<T> {
@@ -64,7 +68,14 @@ impl<T> Waiter<T> {
             slot,
             wants_replies,
             is_published: false,
+            makes_room: false,
         };
+        (waiter, pending)
+    }
+
+    pub(super) fn of(batch: &WriteBatch, wants_replies: bool) -> (Self, Pending<T>) {
+        let (mut waiter, pending) = Self::new(wants_replies);
+        waiter.makes_room = !batch.is_empty() && !batch.adds();
         (waiter, pending)
     }
 

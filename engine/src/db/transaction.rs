@@ -30,6 +30,7 @@ use super::batch::{WriteBatch, check_value, ends};
 use super::batch_store::applied;
 use super::entries::Entries;
 use super::error::{DbError, Result};
+use super::gate::Gate;
 use super::keys::Keys;
 use super::kv::Kv;
 use super::table::{OwnedEntry, Prefix};
@@ -215,7 +216,30 @@ fn commit_by_checkpoint(kv: &Kv, batch: LayeredBatch<'_>) -> Result<()> {
         checkpoint.inspect_err(|error| gate.stop(&error.to_string()))?;
     }
     kv.before_commit.store(None);
-    Ok(published?)
+    published?;
+    collect_after_checkpoint(gate);
+    Ok(())
+}
+
+/// Does the due garbage collection on a nearly full disk, and frees its victims by a checkpoint.
+/// The next transaction would otherwise begin with that collection, and find both copies of the moved values.
+fn collect_after_checkpoint(gate: &Gate<()>) {
+    let backend = gate.backend();
+    if !backend.is_collection_due() || backend.free_bytes() >= backend.stats().file_bytes {
+        return;
+    }
+    collect(backend);
+    // The transaction is durable already, so an error is not its own.
+    if let Err(error) = gate.checkpoint()
+        && !error.is_no_space()
+    {
+        gate.stop(&format!("checkpoint: {error}"));
+    }
+}
+
+/// Runs the steps of garbage collection that are due. The engine runs them at the start of a batch.
+fn collect(backend: &LayeredStore) {
+    while backend.is_collection_due() && backend.begin().is_ok() {}
 }
 
 /// Runs `checkpoint`, which mostly waits for the disk. Meanwhile another thread does the garbage collection
@@ -229,11 +253,10 @@ fn beside_garbage_collection<T>(backend: &LayeredStore, checkpoint: impl FnOnce(
         return checkpoint();
     }
     let backend = backend.clone();
-    // The engine collects at the start of a batch. No other write adds to that work meanwhile.
-    let collect = move || while backend.is_collection_due() && backend.begin().is_ok() {};
+    // No other write adds to the collection's work meanwhile.
     let collector = threads::Builder::new()
         .name("collect".to_owned())
-        .spawn(collect);
+        .spawn(move || collect(&backend));
     let result = checkpoint();
     if let Ok(Err(panic)) = collector.map(threads::JoinHandle::join) {
         std::panic::resume_unwind(panic);

@@ -295,6 +295,11 @@ pub trait File: Send + Sync + std::fmt::Debug {
         Ok(())
     }
 
+    /// Returns false if further overwrites by maintenance would take the space that deletions need.
+    fn has_room_to_rewrite(&self) -> bool {
+        true
+    }
+
     /// Returns the bytes by which the file can grow, as [`Disk::free_bytes`] does.
     fn free_bytes(&self) -> u64 {
         u64::MAX

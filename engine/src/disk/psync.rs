@@ -18,7 +18,7 @@ use super::{
     free_space, piecewise, segment_lock,
 };
 use crate::mutations::{Mutation, is_on};
-use crate::tuning::{GROWTH_ROOM_BYTES, OVERWRITE_ROOM_BYTES};
+use crate::tuning::{GROWTH_ROOM_BYTES, OVERWRITE_ROOM_BYTES, REWRITE_ROOM_BYTES};
 
 /// The permission bits of new files: owner only, even in a directory that is open to others.
 const FILE_MODE: u32 = 0o600;
@@ -516,6 +516,11 @@ impl File for SystemFile {
         }
         let free = system.f_bavail.saturating_mul(system.f_bsize as u64);
         expect_free(free, OVERWRITE_ROOM_BYTES).map_err(|e| self.fail("overwrite", 0, e))
+    }
+
+    fn has_room_to_rewrite(&self) -> bool {
+        let free = || free_space::free_bytes(directory_of(&self.path));
+        !self.copies_on_write() || free().is_none_or(|free| free >= REWRITE_ROOM_BYTES)
     }
 
     fn free_bytes(&self) -> u64 {

@@ -200,6 +200,7 @@ impl File for UringFile {
         fn unlock(&self);
         fn allocate(&self, offset: u64, length: u64) -> Result<()>;
         fn check_room(&self) -> Result<()>;
+        fn has_room_to_rewrite(&self) -> bool;
         fn free_bytes(&self) -> u64;
         fn truncate(&self, length: u64) -> Result<()>;
         fn map(&self, reserve_bytes: usize) -> Result<Map>;

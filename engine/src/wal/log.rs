@@ -353,7 +353,7 @@ impl Wal {
 
     /// Returns whether the active segment has room for `bytes`, besides its seal record and the
     /// space reserved for an early release.
-    fn has_room(&self, bytes: u64) -> bool {
+    pub(super) fn has_room(&self, bytes: u64) -> bool {
         self.end + bytes + self.kept_bytes + BLOCK_BYTES as u64 <= self.active.limit_lsn()
     }
 

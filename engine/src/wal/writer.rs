@@ -30,7 +30,7 @@ pub struct Completion<T = u64> {
     /// The position of the group in the log, or the reason why it is not durable.
     ///
     /// After the first error all later groups fail with [`WalError::Latched`]. A full disk is
-    /// not an error: groups wait until there is space or the log is closed.
+    /// not an error: groups wait until there is space, the log is closed, or its owner gives up on them.
     /// [`WalStats::low_space`] warns earlier.
     pub result: Result<Committed>,
 }
@@ -142,6 +142,8 @@ pub struct LogWriter<T = u64> {
     last_request: Option<Instant>,
     /// The time of the next attempt, while the disk is full.
     retry_at: Option<Instant>,
+    /// The time since which the disk is full and no attempt has written a group.
+    full_since: Option<Instant>,
     for_full_disk: Arc<FullDiskRequests>,
     completed_groups: u64,
     early_releases: u64,
@@ -176,6 +178,7 @@ impl<T> LogWriter<T> {
             idle,
             last_request: None,
             retry_at: None,
+            full_since: None,
             for_full_disk: Arc::clone(&queue.for_full_disk),
             completed_groups: 0,
             early_releases: 0,
@@ -241,9 +244,13 @@ impl<T> LogWriter<T> {
         }
         self.window = None;
         let has_groups = self.has_groups();
+        let completed_groups = self.completed_groups;
         let mut committed = self.commit_waiting();
         if committed.is_err() && self.release_early() {
             committed = self.commit_waiting();
+        }
+        if committed.is_ok() || self.completed_groups > completed_groups {
+            self.full_since = None;
         }
         match committed {
             Ok(()) => {
@@ -257,8 +264,40 @@ impl<T> LogWriter<T> {
                     tracing::error!("writes wait: {error}");
                 }
                 self.retry_at = Some(now + FULL_DISK_RETRY_INTERVAL);
+                self.full_since.get_or_insert(now);
             }
         }
+    }
+
+    /// Returns whether groups have waited for disk space for `time`, without progress.
+    pub(crate) fn has_waited_for_space(&self, now: Instant, time: Duration) -> bool {
+        self.full_since.is_some_and(|since| now - since >= time)
+    }
+
+    /// Returns the tags of the groups that are dequeued and not written, in order.
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = &T> {
+        self.waiting.iter().map(|(tag, _)| tag)
+    }
+
+    /// Writes the first waiting group alone, or fails it with [`WalError::NoSpace`] if no segment has room
+    /// for it. Returns false if it must keep waiting, because a failed write may have left it in the file.
+    pub(crate) fn finish_first(&mut self) -> bool {
+        let Some((tag, mut group)) = self.waiting.pop_front() else {
+            return false;
+        };
+        let result = self.wal.commit(&mut group);
+        let is_full = matches!(result, Err(WalError::NoSpace(_)));
+        if is_full && self.wal.has_room(group.padded_bytes() as u64) {
+            self.waiting.push_front((tag, group));
+            return false;
+        }
+        if self.waiting.is_empty() {
+            self.retry_at = None;
+            self.full_since = None;
+        }
+        self.count(1);
+        (self.complete)(Completion { tag, group, result });
+        true
     }
 
     /// Writes `group` at once. No other group may be queued. `finish` gets the result first, and may return

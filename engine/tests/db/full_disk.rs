@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use varve_engine::conformance::Random;
-use varve_engine::db::{Kv, Options, Pending, WriteBatch};
+use varve_engine::db::{DbError, Kv, Options, Pending, WriteBatch};
 use varve_engine::disk::sim::{Fault, FaultOn};
 use varve_engine::disk::{Disk, SimDisk};
 
@@ -218,4 +218,137 @@ fn a_vacuum_does_not_wait_for_a_transaction_that_waits_for_space() {
         assert!(has_ended);
     });
     pending.wait().unwrap();
+}
+
+/// Returns a map with `keys` short entries and a short log, on a disk without any free space.
+fn on_full_disk(disk: &SimDisk, keys: usize) -> Kv {
+    let kv = with_usual_log(disk);
+    let entries = (0..keys).map(|number| (format!("key/{number:08}"), [1; 40]));
+    kv.load_sorted(entries).unwrap();
+    kv.checkpoint().unwrap();
+    disk.set_capacity(Some(disk.used_bytes()));
+    kv
+}
+
+/// Submits `batch`, and then deletes the key 1. Checks that only `batch` fails, also after a crash.
+fn assert_makes_way(batch: &WriteBatch) {
+    let disk = SimDisk::new();
+    let kv = on_full_disk(&disk, 100_000);
+    let pending = kv.submit(batch).unwrap();
+    delete(&kv, [1]);
+    let error = pending.wait().unwrap_err();
+    assert!(error.is_no_space(), "{error}");
+    let recovered = with_usual_log(&disk.crash_now(0));
+    for kv in [&kv, &recovered] {
+        assert_eq!(kv.check().unwrap().entries, 99_999);
+        assert_eq!(kv.get("key/00000000").unwrap().unwrap(), [1; 40]);
+    }
+    delete(&kv, 0..500);
+}
+
+fn scattered_deletions(count: usize) -> WriteBatch {
+    let mut batch = WriteBatch::new();
+    for number in (0..100_000).step_by(100_000 / count) {
+        batch.delete(format!("key/{number:08}")).unwrap();
+    }
+    batch
+}
+
+#[test]
+#[ignore = "slow"]
+fn deletions_that_exceed_the_reserve_fail_and_let_fewer_pass() {
+    assert_makes_way(&scattered_deletions(1000));
+}
+
+#[test]
+#[ignore = "slow"]
+fn deletions_that_exceed_the_log_fail_and_let_fewer_pass() {
+    assert_makes_way(&scattered_deletions(20_000));
+}
+
+#[test]
+#[ignore = "slow"]
+fn puts_that_exceed_the_reserve_make_way_for_a_deletion() {
+    let mut batch = WriteBatch::new();
+    for number in (0..100_000).step_by(100) {
+        batch.put(format!("key/{number:08}"), "new").unwrap();
+    }
+    assert_makes_way(&batch);
+}
+
+#[test]
+#[ignore = "slow"]
+fn puts_that_exceed_the_log_make_way_for_a_deletion() {
+    assert_makes_way(&puts(0..2000, 12));
+}
+
+#[test]
+fn deletions_that_exceed_the_reserve_succeed_if_space_returns_soon() {
+    let disk = SimDisk::new();
+    let kv = on_full_disk(&disk, 100_000);
+    let pending = kv.submit(&scattered_deletions(1000)).unwrap();
+    assert!(!ends(&pending, 1));
+    disk.set_capacity(None);
+    pending.wait().unwrap();
+}
+
+#[test]
+fn a_vacuum_stops_before_its_rewrites_take_the_room_of_deletions() {
+    let disk = SimDisk::new();
+    let kv = with_usual_log(&disk);
+    let entries = (0..2000).map(|number| (format!("key/{number:08}"), [1; 1000]));
+    kv.load_sorted(entries).unwrap();
+    delete(&kv, (0..2000).step_by(8));
+    disk.set_room_to_rewrite(false);
+    assert!(kv.vacuum().unwrap_err().is_no_space());
+    delete(&kv, [1]);
+    disk.set_room_to_rewrite(true);
+    kv.vacuum().unwrap();
+    assert_eq!(kv.check().unwrap().entries, 1749);
+}
+
+/// Overwrites a tenth of the keys of [`with_garbage`] in one transaction, which is too large for the log.
+fn overwrite_tenth(kv: &Kv, tenth: usize) -> Result<(), DbError> {
+    let transaction = kv.begin_write()?;
+    let mut table = transaction.open_table("")?;
+    for number in (tenth..45_000).step_by(10) {
+        table.put(format!("key/{number:08}"), [2; 1000])?;
+    }
+    transaction.commit()
+}
+
+/// Returns a disk with 45 MB of values, and just enough garbage for the next write to start a collection.
+fn with_garbage() -> SimDisk {
+    let disk = SimDisk::new();
+    let kv = with_usual_log(&disk);
+    let entries = (0..45_000).map(|number| (format!("key/{number:08}"), [1; 1000]));
+    kv.load_sorted(entries).unwrap();
+    let transaction = kv.begin_write().unwrap();
+    let mut table = transaction.open_table("").unwrap();
+    for number in (0..45_000).filter(|number| number % 10 < 4) {
+        table.put(format!("key/{number:08}"), [2; 1000]).unwrap();
+    }
+    drop(table);
+    transaction.commit().unwrap();
+    disk.crash_now(0)
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_large_transaction_does_not_fail_for_the_room_of_a_garbage_collection() {
+    let disk = with_garbage();
+    let mut failures = Vec::new();
+    for free_mb in (12..=36).step_by(2) {
+        let disk = disk.crash_now(0);
+        let kv = with_usual_log(&disk);
+        disk.set_capacity(Some(disk.used_bytes() + free_mb * 1_000_000));
+        // The second transaction follows the collection that the first one has made due.
+        let count = if free_mb < 20 { 1 } else { 2 };
+        for tenth in 0..count {
+            if overwrite_tenth(&kv, tenth).is_err() {
+                failures.push((free_mb, tenth));
+            }
+        }
+    }
+    assert_eq!(failures, []);
 }

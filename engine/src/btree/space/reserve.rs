@@ -8,7 +8,8 @@
 //! | maintenance | none | those for a checkpoint |
 //! | the packing of leaves | none | half as many as for log entries |
 //!
-//! The groups that the running GC still needs are not available to any other allocation.
+//! The groups that the running GC still needs are not available to any other allocation, unless
+//! the GC [yields](Space::cancel_gc_for_batch).
 
 use super::Space;
 use crate::backend::{Result, ValueStats};
@@ -155,6 +156,9 @@ impl Space {
         let Some(gain) = occasion.gain(&self.segments, &self.thresholds) else {
             return;
         };
+        if !page_file.file().has_room_to_rewrite() {
+            return;
+        }
         let all = 0..self.segments.table().len();
         let candidates: Vec<_> = all
             .filter(|it| self.segments.is_worth_collecting(*it))
@@ -168,9 +172,22 @@ impl Space {
                 GarbageCollection::plan(&self.segments, &candidates, gain, self.room_to_collect());
             self.is_gc_stuck = self.gc.is_none();
         }
-        if self.gc.is_some() {
+        if let Some(gc) = &mut self.gc {
+            // A transaction of an embedded store cannot wait for space, as a log entry does.
+            gc.can_yield = occasion != Occasion::Need && page_file.shared_disk.is_some();
             tracing::debug!("garbage collection: started for {occasion:?}");
         }
+    }
+
+    /// Cancels the running GC if it can yield, so that a batch gets its room. Returns whether it did.
+    pub(crate) fn cancel_gc_for_batch(&mut self) -> bool {
+        let can_yield = self.gc.as_ref().is_some_and(|gc| gc.can_yield);
+        if can_yield {
+            tracing::debug!("garbage collection: cancelled, because a batch needs its room");
+            self.gc = None;
+            self.is_gc_stuck = true;
+        }
+        can_yield
     }
 
     /// Starts a value-log GC of as many of the segments `candidates` as the disk has room for, in
@@ -230,7 +247,17 @@ impl Space {
         }
         let gc = self.gc.as_mut()?;
         let bytes = gc.take_debt(self.thresholds.gc_step_bytes, self.lacks_room)?;
-        Some((gc.pass.clone(), bytes))
+        self.cancel_gc_without_room(page_file);
+        Some((self.gc.as_ref()?.pass.clone(), bytes))
+    }
+
+    /// Cancels the running GC if its next step would take the disk space that deletions need. On btrfs,
+    /// each moved value takes new space, and a partly overwritten extent frees none.
+    pub(super) fn cancel_gc_without_room(&mut self, page_file: &PageFile) {
+        if self.gc.is_some() && !page_file.file().has_room_to_rewrite() {
+            tracing::debug!("garbage collection: cancelled, because the disk is nearly full");
+            self.gc = None;
+        }
     }
 
     /// Returns whether writes have made a step of the running value-log GC due.

@@ -147,6 +147,15 @@ impl Vacuum {
         if space.vacuum.awaited_checkpoints > 0 {
             return;
         }
+        space.cancel_gc_without_room(page_file);
+        let erases = matches!(
+            self.stage,
+            Stage::Upgrading { .. } | Stage::Collecting(VacuumExtent::All) | Stage::Sweeping(_)
+        );
+        if erases && !page_file.file().has_room_to_rewrite() {
+            space.note_unerased(Unerased::NoRoom);
+            return self.finish(space);
+        }
         match self.stage {
             Stage::Collecting(extent) if space.gc.is_none() => {
                 tracing::debug!("vacuum: awaiting the checkpoint after the collection");

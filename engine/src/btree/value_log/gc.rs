@@ -7,7 +7,8 @@
 //! - Writers pay for the GC: a step comes before a batch, in proportion to the bytes that earlier
 //!   batches appended. So dead bytes stay bounded even if `vacuum_step` is never called.
 //! - The room for the victims' values is reserved before the pass begins. So the pass can finish
-//!   even on a full disk.
+//!   even on a full disk. In an embedded store, a GC that began before the disk was full gives that room
+//!   up to a batch that finds no other.
 
 use std::sync::Arc;
 
@@ -57,6 +58,8 @@ pub(crate) struct GarbageCollection {
     pub(crate) reserved_segments: u64,
     /// Bytes of values that the garbage collection has yet to visit to keep pace with writes.
     debt: u64,
+    /// Whether the garbage collection is cancelled if a batch needs its room.
+    pub(crate) can_yield: bool,
 }
 
 impl GarbageCollection {
@@ -89,6 +92,7 @@ impl GarbageCollection {
             pass: VacuumPass::new(Goal::EmptySegments(Arc::from(victims))),
             reserved_segments: segments_for(live),
             debt: 0,
+            can_yield: false,
         })
     }
 

@@ -269,7 +269,12 @@ impl<'b> BatchPages<'b> {
     /// full-disk reserve if the batch may use it.
     fn allocate(&self, allocate: impl Fn(&mut Space, Claim) -> Result<Extent>) -> Result<Extent> {
         let mut space = self.space()?;
-        match allocate(&mut space, self.claim) {
+        let mut allocated = allocate(&mut space, self.claim);
+        let is_full = allocated.as_ref().is_err_and(|error| error.is_no_space());
+        if is_full && self.claim == Claim::Entries && space.cancel_gc_for_batch() {
+            allocated = allocate(&mut space, self.claim);
+        }
+        match allocated {
             Err(error) if error.is_no_space() && self.may_use_reserve => {
                 allocate(&mut space, Claim::Reserve)
             }

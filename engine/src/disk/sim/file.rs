@@ -51,6 +51,10 @@ impl File for SimFile {
         &self.path
     }
 
+    fn has_room_to_rewrite(&self) -> bool {
+        self.disk.lock().has_room_to_rewrite
+    }
+
     fn free_bytes(&self) -> u64 {
         crate::disk::Disk::free_bytes(&self.disk, &self.path)
     }

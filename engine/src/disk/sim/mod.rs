@@ -106,6 +106,7 @@ impl SimDisk {
             history,
             faults: Faults::default(),
             capacity: None,
+            has_room_to_rewrite: true,
             kernel_page_bytes: bytes::PAGE_BYTES as u64,
             syncs: 0,
             late_writes: Vec::new(),
@@ -186,6 +187,11 @@ impl SimDisk {
     /// Limits the total size of all files. Growing further fails with ENOSPC.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.lock().capacity = bytes;
+    }
+
+    /// Sets the answer of [`File::has_room_to_rewrite`], which is false on a nearly full btrfs.
+    pub fn set_room_to_rewrite(&self, has_room: bool) {
+        self.lock().has_room_to_rewrite = has_room;
     }
 
     /// Sets the size of the kernel's pages, which is 4 KiB at first. ARM and POWER servers may have

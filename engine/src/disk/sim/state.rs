@@ -20,6 +20,7 @@ pub(super) struct SimState {
     pub(super) history: DiskHistory,
     pub(super) faults: Faults,
     pub(super) capacity: Option<u64>,
+    pub(super) has_room_to_rewrite: bool,
     pub(super) kernel_page_bytes: u64,
     pub(super) syncs: u64,
     pub(super) late_writes: Vec<LateWrite>,
