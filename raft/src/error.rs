@@ -6,7 +6,7 @@ use thiserror::Error;
 use varve_engine::backend::BackendError;
 use varve_engine::disk::DiskError;
 use varve_engine::mvcc::{MvccError, SnapshotFileError};
-use varve_engine::wal::{Case, WalError};
+use varve_engine::wal::WalError;
 use varve_types::DecodeError;
 
 use crate::membership::initial_cluster::InitialClusterError;
@@ -119,11 +119,7 @@ impl RaftError {
     /// intact. Neither are files of another member, version or program.
     pub fn is_damage(&self) -> bool {
         match self {
-            Self::Log(WalError::DamagedRecord { .. }) => true,
-            Self::Log(WalError::Unrecoverable { case, .. }) => matches!(
-                case,
-                Case::DamagedMiddle | Case::DamagedHeader | Case::MissingSegment
-            ),
+            Self::Log(error) => error.is_damage(),
             Self::Engine(error) => error.is_damage(),
             Self::Store(error) => is_damaged_store(error),
             _ => false,

@@ -87,8 +87,8 @@ pub use data_dir::layout;
 pub use data_dir::member_file::MEMBER_FILE;
 #[doc(hidden)]
 pub use data_dir::meta::{
-    DATA_ID_RECORD, auth as stored_auth, cluster_version_in, is_auth_record,
-    members as stored_members, without_token_key,
+    DATA_ID_RECORD, as_backup, auth as stored_auth, cluster_version_in, is_auth_record,
+    members as stored_members,
 };
 pub use error::{RaftError, is_damaged_store};
 #[doc(hidden)]
@@ -111,7 +111,7 @@ pub use node::handle::{BorrowedAuth, NodeHandle};
 #[doc(hidden)]
 pub use node::metrics::{BUCKET_BOUNDS_US, Histogram, Metrics, OPERATIONS};
 #[doc(hidden)]
-pub use node::offline::{open_stopped, recover_stopped};
+pub use node::offline::{open_stopped, recover_stopped, salvage_stopped};
 #[doc(hidden)]
 pub use node::shared::WakeCore;
 #[doc(hidden)]

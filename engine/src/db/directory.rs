@@ -29,6 +29,8 @@ const LOCK_FILE: &str = "lock";
 pub(super) enum Access<'d> {
     Write,
     Read,
+    /// Like `Read`, but replays a damaged or lost log as far as it goes.
+    Salvage,
     /// Opens the store on the given disk, without locking its directory.
     Unlocked(&'d Arc<dyn Disk>),
 }
@@ -40,6 +42,8 @@ pub(super) struct Directory {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) path: PathBuf,
     pub(super) wal: PathBuf,
+    /// Whether the access is [`Access::Salvage`].
+    pub(super) is_salvaged: bool,
     lock: Arc<Lock>,
 }
 
@@ -53,7 +57,7 @@ impl Directory {
     ) -> Result<Self> {
         let disk = match access {
             Access::Write => settings.disk(),
-            Access::Read => Arc::new(FrozenDisk),
+            Access::Read | Access::Salvage => Arc::new(FrozenDisk),
             Access::Unlocked(disk) => Arc::clone(disk),
         };
         let resolve = |path: &Path| {
@@ -67,7 +71,9 @@ impl Directory {
             real.map_err(|source| DbError::io("open", path, source))
         };
         let path = resolve(path)?;
-        let wal = resolve(options.wal_dir.as_ref().unwrap_or(&path.join("wal")))?;
+        let wal = options.wal_dir.clone().unwrap_or_else(|| path.join("wal"));
+        let is_salvaged = matches!(access, Access::Salvage);
+        let wal = if is_salvaged { wal } else { resolve(&wal)? };
         let lock = Arc::new(match access {
             Access::Unlocked(_) => Lock::default(),
             _ => Lock::take(&path, &wal, disk.is_frozen())?,
@@ -76,6 +82,7 @@ impl Directory {
             disk,
             path,
             wal,
+            is_salvaged,
             lock,
         })
     }

@@ -86,7 +86,7 @@ impl Kv {
         Self::new(Access::Unlocked(disk), dir.as_ref(), options)
     }
 
-    fn new(access: Access<'_>, dir: &Path, options: Options) -> Result<Self> {
+    pub(super) fn new(access: Access<'_>, dir: &Path, options: Options) -> Result<Self> {
         Ok(Self {
             before_commit: ArcSwapOption::empty(),
             store: open_store::open(access, dir, &options, identity::KV, Map::new)?,

@@ -9,6 +9,8 @@
 //! | has applied a batch | contains that batch | the batches after it are replayed |
 //! | has applied a batch | does not contain that batch | refused: the log is lost, or has lost batches |
 //!
+//! A rescue also opens a store whose log is damaged or lost. It replays up to the first missing batch.
+//!
 //! Earlier batches are not read, so their damage costs nothing. The scrub still reports it.
 //!
 //! If the replay meets a full disk or damage, a [`SecondPass`] takes the remaining batches.
@@ -31,7 +33,7 @@ use crate::backend::{Backend, Snapshot};
 use crate::compression::compressed::{self, Compression, Tag};
 use crate::disk::Disk;
 use crate::layered::LayeredStore;
-use crate::wal::{Case, Identity, Lsn, Wal, WalError, inspect};
+use crate::wal::{self, Case, Identity, Lsn, Wal, WalError, inspect};
 
 /// A callback that receives the position, kind and payload of a log record.
 type RecordVisitor<'v> = dyn FnMut(Lsn, u8, &[u8]) + 'v;
@@ -47,8 +49,11 @@ pub(super) fn open<S: BatchStore>(
 ) -> Result<(S, Option<Wal>)> {
     let disk = &directory.disk;
     let wal_dir = &directory.wal;
-    check_kind(&**disk, wal_dir, identity)?;
-    let is_whole = Wal::holds_its_start(&**disk, wal_dir)?;
+    let has_log = !directory.is_salvaged || disk.exists(wal_dir)?;
+    if has_log {
+        check_kind(&**disk, wal_dir, identity)?;
+    }
+    let is_whole = has_log && Wal::holds_its_start(&**disk, wal_dir)?;
     let backend = directory.open_backend(options, S::LOGGED)?;
     let applied = backend.snapshot()?.applied().index;
     let inconsistent = |what: String| DbError::Inconsistent {
@@ -74,11 +79,13 @@ pub(super) fn open<S: BatchStore>(
     let backend = with_compression(backend, options, identity, tag)?;
     let mut replay = Replay::new(make(backend)?, applied);
     let open_log = |visit: &mut RecordVisitor<'_>| -> Result<_> {
+        if directory.is_salvaged {
+            salvage_from(applied, directory, visit)?;
+            return Ok((None, None));
+        }
         if disk.is_frozen() {
-            return Ok((
-                None,
-                inspect::check_from(applied, &**disk, wal_dir, identity, visit)?,
-            ));
+            let recovered = inspect::check_from(applied, &**disk, wal_dir, identity, visit)?;
+            return Ok((None, Some(recovered)));
         }
         let disk = Arc::clone(disk);
         let config = options.wal.clone();
@@ -87,13 +94,13 @@ pub(super) fn open<S: BatchStore>(
         if is_new_format {
             wal.raise_format_for_compression()?;
         }
-        Ok((Some(wal), recovered))
+        Ok((Some(wal), Some(recovered)))
     };
     let (mut wal, recovered) = open_log(&mut |lsn, kind, bytes| replay.visit(lsn, kind, bytes))?;
-    if !replay.is_found {
+    if let Some(recovered) = recovered.as_ref().filter(|_| !replay.is_found) {
         return Err(inconsistent(format!(
             "the store contains the batch at lsn {applied}, but the log (from {} to {}) does not; \
-             the log was removed or lost, so restore a backup of both",
+             the log was removed or lost, so restore a backup of both, or call `rescue`",
             recovered.start_lsn, recovered.end_lsn
         )));
     }
@@ -112,13 +119,26 @@ pub(super) fn open<S: BatchStore>(
     if let Some(tag) = tag.filter(|_| !disk.is_frozen()) {
         tag::keep_copy(&*uncompressed, tag)?;
     }
-    tracing::info!(
-        "log: {:?}, {} batches replayed after lsn {applied}, {} bytes cut",
-        recovered.case,
-        replayed,
-        recovered.truncated_bytes
-    );
+    if let Some(recovered) = recovered {
+        tracing::info!(
+            "log: {:?}, {replayed} batches replayed after lsn {applied}, {} bytes cut",
+            recovered.case,
+            recovered.truncated_bytes
+        );
+    }
     Ok((store, wal))
+}
+
+/// Visits the batch at `applied` and its successors, up to the first one that is missing.
+fn salvage_from(applied: Lsn, directory: &Directory, visit: &mut RecordVisitor<'_>) -> Result<()> {
+    let mut is_unbroken = applied == 0;
+    wal::salvage(&*directory.disk, &directory.wal, &mut |record| {
+        is_unbroken = record.lsn == applied || is_unbroken && !record.is_after_gap;
+        if is_unbroken {
+            visit(record.lsn, record.kind, record.payload);
+        }
+    })?;
+    Ok(())
 }
 
 /// Returns the tag that marks compressed values in a `Kv`, if it has one. Creates the tag at the

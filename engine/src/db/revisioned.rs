@@ -104,7 +104,7 @@ impl Db {
         Self::new(Access::Unlocked(disk), dir.as_ref(), options)
     }
 
-    fn new(access: Access<'_>, dir: &Path, options: Options) -> Result<Self> {
+    pub(super) fn new(access: Access<'_>, dir: &Path, options: Options) -> Result<Self> {
         let mut reader = None;
         let waiting = Arc::<Waiting>::default();
         let make = |backend| {

@@ -16,6 +16,9 @@ pub enum Loss {
     LongKeys,
     /// The time to live of this lease. Its keys are rescued, and expire only when it is revoked.
     Lease(i64),
+    /// The writes from the first damaged or missing record of the log on, if the store's last
+    /// checkpoint lacks any. The rescued keys are those of the moment before them.
+    LastWrites,
     /// A loss in the named tables of a `Kv`. Each key there begins with the length of its table's
     /// name, and that name.
     InTables(Box<Self>),
@@ -34,6 +37,7 @@ impl Display for Loss {
             }
             Self::LongKeys => f.write_str("some keys of over 1928 bytes"),
             Self::Lease(id) => write!(f, "the time to live of lease {id:x}, so revoke it yourself"),
+            Self::LastWrites => f.write_str("the last writes, if only the damaged log had them"),
             Self::InTables(loss) => write!(f, "{loss}, in the named tables"),
         }
     }

@@ -76,6 +76,20 @@ pub enum WalError {
     Closed,
 }
 
+impl WalError {
+    /// Returns whether the log's files differ from the bytes that were written to them.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::DamagedRecord { .. } => true,
+            Self::Unrecoverable { case, .. } => matches!(
+                case,
+                Case::DamagedMiddle | Case::DamagedHeader | Case::MissingSegment
+            ),
+            _ => false,
+        }
+    }
+}
+
 fn remedy(error: &DiskError) -> &'static str {
     if error.is_too_many_files() {
         return "raise the limit of open files";

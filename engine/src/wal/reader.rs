@@ -56,6 +56,16 @@ pub struct WalReader {
 }
 
 impl WalReader {
+    /// Returns a reader of no log.
+    pub fn empty() -> Self {
+        let shared = Arc::new(SegmentList {
+            segments: RwLock::default(),
+            end_lsn: AtomicU64::new(0),
+            has_lent_its_room: AtomicBool::new(false),
+        });
+        Self { shared }
+    }
+
     /// Returns kind and payload of the record at `lsn`.
     ///
     /// # Errors

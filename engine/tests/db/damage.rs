@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use varve_engine::conformance::Random;
 use varve_engine::db::{Db, DbError, Kv, Loss, WriteBatch};
@@ -212,6 +212,67 @@ fn a_rescue_names_the_lost_keys_and_copies_all_others_with_their_revisions() {
         assert_eq!(copy.get(&key).unwrap(), found.unwrap_or(None));
     }
     copy.check().unwrap();
+}
+
+/// Returns a copy of the files of a `Kv` as a crash leaves them. Each of its keys took one batch. The
+/// last checkpoint has keys 0 to 29, and the log has the others in several segments.
+fn crashed_kv() -> tempfile::TempDir {
+    let (live, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let kv = Kv::open(live.path(), options()).unwrap();
+    for number in 0..60 {
+        kv.put(key(number), b"value").unwrap();
+        if number == 29 {
+            kv.checkpoint().unwrap();
+        }
+    }
+    fs::write(copy.path().join("tree.btree"), tree(live.path())).unwrap();
+    fs::create_dir(copy.path().join("wal")).unwrap();
+    for file in fs::read_dir(live.path().join("wal")).unwrap().flatten() {
+        fs::copy(file.path(), copy.path().join("wal").join(file.file_name())).unwrap();
+    }
+    copy
+}
+
+/// Returns the log segment with the batch of a key, and the key's offset there.
+fn logged(dir: &Path, number: usize) -> (PathBuf, usize) {
+    let key = key(number);
+    let mut files = fs::read_dir(dir.join("wal")).unwrap().flatten();
+    let find = |file: fs::DirEntry| {
+        let bytes = fs::read(file.path()).unwrap();
+        Some((
+            file.path(),
+            bytes.windows(key.len()).position(|it| it == key)?,
+        ))
+    };
+    files.find_map(find).unwrap()
+}
+
+#[test]
+fn a_rescue_replays_a_damaged_log_up_to_its_first_missing_batch() {
+    fn flip_at(path: &Path, offset: usize) {
+        let mut bytes = fs::read(path).unwrap();
+        bytes[offset] ^= 1;
+        fs::write(path, bytes).unwrap();
+    }
+    fn record(dir: &Path) {
+        let (segment, offset) = logged(dir, 45);
+        flip_at(&segment, offset);
+    }
+    let header: fn(&Path) = |dir| flip_at(&logged(dir, 45).0, 20);
+    let all: fn(&Path) = |dir| fs::remove_dir_all(dir.join("wal")).unwrap();
+    for (damage, keys) in [(header, 60), (record, 45), (all, 30)] {
+        let dir = crashed_kv();
+        damage(dir.path());
+        assert!(Kv::open_read_only(dir.path(), options()).is_err());
+        let rescued = dir.path().join("rescued");
+        let Err(DbError::Incomplete { lost }) = Kv::rescue(dir.path(), &rescued, options()) else {
+            panic!("the rescue reports no loss");
+        };
+        assert_eq!(lost, [Loss::LastWrites]);
+        let copy = Kv::open(&rescued, options()).unwrap();
+        assert_eq!(copy.iter().unwrap().count(), keys);
+        assert!(copy.get(key(keys - 1)).unwrap().is_some());
+    }
 }
 
 #[test]

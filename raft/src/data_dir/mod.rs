@@ -27,6 +27,7 @@ mod log_dir;
 pub(crate) mod member_file;
 pub(crate) mod meta;
 mod owner;
+pub(crate) mod salvaged;
 mod snapshot_copy;
 pub(crate) mod stopped;
 pub(crate) mod store_files;
@@ -289,18 +290,24 @@ fn open_store(files: &StoreFiles, marker: &Marker) -> Result<Store, RaftError> {
     Ok(Store::open(files.open_complete(marker.store)?)?)
 }
 
+/// Writes the members of the log's first marker into an empty store.
+fn write_founders(store: &mut Store, marker: &Marker) -> Result<(), RaftError> {
+    let mut txn = store.begin(BatchOptions::default())?;
+    txn.put_meta(meta::MEMBERS, &meta::encode_members(&marker.membership))?;
+    txn.publish(Applied {
+        term: marker.term,
+        index: marker.index,
+    })?;
+    Ok(())
+}
+
 /// Writes the founding members into an empty store. Fails if the store is inconsistent with the
 /// log.
 fn fit_to_log(mut store: Store, replayed: &Replayed) -> Result<Store, RaftError> {
     let Replayed { log, marker, .. } = replayed;
     let applied = store.view().applied();
     if applied.index == 0 && marker.store == FIRST_STORE && marker.index == 1 {
-        let mut txn = store.begin(BatchOptions::default())?;
-        txn.put_meta(meta::MEMBERS, &meta::encode_members(&marker.membership))?;
-        txn.publish(Applied {
-            term: marker.term,
-            index: marker.index,
-        })?;
+        write_founders(&mut store, marker)?;
         return Ok(store);
     }
     if applied.index < marker.index {

@@ -61,9 +61,9 @@ pub enum MigrateError {
     /// A node did not send its data.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The store is damaged, so the export has only its readable keys.
+    /// The store or the log is damaged, so the export has only its readable keys.
     #[error(
-        "{damage}\nrescued all readable keys, without their history, to {}{}",
+        "{damage}\nrescued all readable keys of revision {revision}, without their history, to {}{}",
         path.display(),
         lost_lines(lost)
     )]
@@ -71,7 +71,9 @@ pub enum MigrateError {
         /// The snapshot that was written.
         path: PathBuf,
         /// The first damage that the export met.
-        damage: Box<MvccError>,
+        damage: Box<Self>,
+        /// The revision of the snapshot.
+        revision: i64,
         /// The keys and leases that the snapshot lacks.
         lost: Vec<Loss>,
     },
@@ -84,6 +86,12 @@ pub enum MigrateError {
     /// A data directory of varve cannot be read or written.
     #[error(transparent)]
     Raft(#[from] RaftError),
+}
+
+impl MigrateError {
+    pub(crate) fn is_damaged_store(&self) -> bool {
+        matches!(self, Self::Store(error) if error.is_damage())
+    }
 }
 
 /// A result with this crate's error by default.

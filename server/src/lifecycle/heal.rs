@@ -114,7 +114,8 @@ pub(crate) fn begin(
     let Some(damaged) = damaged else {
         return Err(refused(
             "The files no longer tell which member this is. Move everything out of the data \
-             directory and start the member again, so that it is replaced as a whole",
+             directory and start the member again, so that it is replaced as a whole. A sole member \
+             would then be empty: restore a snapshot, or rescue its keys with `varve export`",
         ));
     };
     let known = known.into_iter().chain(others(config));

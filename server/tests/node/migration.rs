@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::common::{Cluster, get, put, run_to_end};
+use crate::common::{Cluster, damage, get, put, run_to_end};
 
 /// Returns all files and directories with the time of their last change, and their bytes.
 fn files(path: &Path) -> Vec<(PathBuf, SystemTime, Option<Vec<u8>>)> {
@@ -68,6 +68,61 @@ async fn the_export_with_the_highest_term_and_index_is_not_that_of_a_deposed_lea
     let best = (0..3).max_by_key(last_entry).unwrap();
     let file = std::fs::read(cluster.path().join(best.to_string())).unwrap();
     assert!(file.windows(12).any(|bytes| bytes == b"acknowledged"));
+}
+
+#[tokio::test]
+async fn the_export_rescues_a_sole_member_up_to_the_first_entry_that_its_log_has_lost() {
+    let mut cluster = Cluster::start(1, &[]);
+    for number in 0..30 {
+        if number == 10 {
+            // A clean stop makes a checkpoint.
+            cluster.members[0].signal("TERM");
+            cluster.spawn(0);
+            cluster.wait_healthy();
+        }
+        let key = format!("key{number:02}");
+        put(&cluster.client(), &key, "value").await.unwrap();
+    }
+    cluster.members[0].kill();
+    let source = cluster.members[0].data_dir.to_str().unwrap();
+    let rescue = |least: usize, most: usize| {
+        let (status, said) = run_to_end(&["export", "--from", source, "--to", "x"], cluster.path());
+        assert!(
+            status == Some(1) && said.contains("lost: the last writes"),
+            "{said}"
+        );
+        let file = std::fs::read(cluster.path().join("x")).unwrap();
+        let has = |number| {
+            file.windows(5)
+                .any(|it| it == format!("key{number:02}").as_bytes())
+        };
+        let keys = (0..30).take_while(|number| has(*number)).count();
+        assert!((least..=most).contains(&keys), "{keys}: {said}");
+        assert!(!(keys..30).any(has), "a write after a lost one is applied");
+        assert!(
+            said.contains(&format!("of revision {},", keys + 1)),
+            "{said}"
+        );
+    };
+    let log = cluster.members[0].files().join("wal");
+    let logged = |key: &[u8]| {
+        let find = |path: PathBuf| {
+            let bytes = std::fs::read(&path).unwrap();
+            Some((path, bytes.windows(5).position(|it| it == key)? as u64))
+        };
+        damage::files(&log, ".wal")
+            .into_iter()
+            .find_map(find)
+            .unwrap()
+    };
+    let (segment, offset) = logged(b"key20");
+    damage::flip(&segment, 20, 1);
+    rescue(30, 30);
+    damage::flip(&segment, offset, 1);
+    // A slow machine may have made another checkpoint.
+    rescue(20, 30);
+    std::fs::remove_dir_all(&log).unwrap();
+    rescue(10, 30);
 }
 
 #[test]

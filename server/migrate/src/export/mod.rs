@@ -13,6 +13,7 @@ use indicatif::ProgressBar;
 use prost::Message;
 use serde::Serialize;
 use varve_engine::backend::Applied;
+use varve_engine::layered::Loss;
 use varve_engine::mvcc::View;
 use varve_etcd_api::{AlarmMember, Permission, UserAddOptions};
 use varve_raft::{Auth, stored_auth, stored_members, v2_prefix};
@@ -58,7 +59,7 @@ pub struct Exported {
 impl Export {
     /// Writes the snapshot. The file is renamed into place once it is complete and synced.
     ///
-    /// If the store is damaged, writes its readable keys without their history, and fails with
+    /// If the store or the log is damaged, writes its readable keys without their history, and fails with
     /// [`MigrateError::Rescued`].
     pub fn run(&self) -> Result<Exported, MigrateError> {
         Ok(self.run_to_last_entry()?.0)
@@ -77,18 +78,24 @@ impl Export {
             .prefix(".varve-export-")
             .tempdir_in(parent)
             .map_err(io_failed("create a directory in", parent))?;
-        let opened = self.source.recover(scratch.path())?;
+        let mut opened = self.source.recover(scratch.path())?;
         let path = scratch.path().join("db");
         let failed = io_failed("write", &path);
         let view = opened.store.view();
+        let mut lost = Vec::from_iter(opened.log_damage.as_ref().map(|_| Loss::LastWrites));
+        let written = match opened.log_damage.take() {
+            Some(damage) => Err(MigrateError::Raft(damage)),
+            None => write_file(&view, scratch.path(), &path),
+        };
         let mut rescued = None;
-        let (mut file, changes) = match write_file(&view, scratch.path(), &path) {
-            Err(MigrateError::Store(damage)) if damage.is_damage() => {
+        let (mut file, changes) = match written {
+            Err(damage) if !lost.is_empty() || damage.is_damaged_store() => {
                 let mut copy = source::empty_store(&scratch.path().join("rescued"))?;
-                let lost = opened.store.rescue(&mut copy, view.applied())?;
+                lost.extend(opened.store.rescue(&mut copy, view.applied())?);
                 rescued = Some(MigrateError::Rescued {
                     path: self.to.clone(),
                     damage: Box::new(damage),
+                    revision: view.revision(),
                     lost,
                 });
                 write_file(&copy.view(), scratch.path(), &path)?

@@ -15,7 +15,9 @@ use varve_engine::engines::registry;
 use varve_engine::layered::LayeredStore;
 use varve_engine::mvcc::{SnapshotFileReader, SnapshotSink, Store};
 use varve_raft::layout::{LOCK_FILE, Layout, member_dir};
-use varve_raft::{Config, MEMBER_FILE, RaftError, engine_of, open_stopped, recover_stopped};
+use varve_raft::{
+    Config, MEMBER_FILE, RaftError, engine_of, open_stopped, recover_stopped, salvage_stopped,
+};
 use varve_types::ApiError;
 
 use crate::error::{MigrateError, Result, io_failed};
@@ -49,22 +51,58 @@ pub(crate) struct Opened {
     pub(crate) store: Store,
     /// Number of log entries that are left out because they may be uncommitted.
     pub(crate) left_out: u64,
+    /// The damage of the log, if the store has only the writes before it.
+    pub(crate) log_damage: Option<RaftError>,
     _lock: Option<File>,
 }
 
-/// Opens the store of a stopped member. Also returns the number of log entries that it lacks.
-type OpenStopped = fn(&Config) -> Result<(Store, u64), RaftError>;
+impl Opened {
+    fn whole(store: Store) -> Self {
+        Self {
+            store,
+            left_out: 0,
+            log_damage: None,
+            _lock: None,
+        }
+    }
+
+    fn committed(config: &Config) -> Result<Self, RaftError> {
+        let (store, left_out) = open_stopped(config)?;
+        Ok(Self {
+            left_out,
+            ..Self::whole(store)
+        })
+    }
+
+    fn recovered(config: &Config) -> Result<Self, RaftError> {
+        let error = match recover_stopped(config) {
+            Ok(store) => return Ok(Self::whole(store)),
+            Err(error) => error,
+        };
+        match salvage_stopped(config, &error)? {
+            Some(store) => Ok(Self {
+                log_damage: Some(error),
+                ..Self::whole(store)
+            }),
+            None => Err(error),
+        }
+    }
+}
+
+/// Opens the store of a stopped member.
+type OpenStopped = fn(&Config) -> Result<Opened, RaftError>;
 
 impl Source {
     /// Opens the store with the writes that are known as committed. Nothing is written, except into
     /// the directory `scratch`.
     pub(crate) fn open(&self, scratch: &Path) -> Result<Opened> {
-        self.open_with(open_stopped, scratch)
+        self.open_with(Opened::committed, scratch)
     }
 
     /// Opens the store like [`Source::open`], but with every write that may have been acknowledged.
+    /// A damaged or lost log is applied as far as it goes.
     pub(crate) fn recover(&self, scratch: &Path) -> Result<Opened> {
-        self.open_with(|config| Ok((recover_stopped(config)?, 0)), scratch)
+        self.open_with(Opened::recovered, scratch)
     }
 
     fn open_with(&self, open_member: OpenStopped, scratch: &Path) -> Result<Opened> {
@@ -137,11 +175,9 @@ fn stopped(
     };
     let engine = engine_of(&config(String::new()));
     let engine = engine.unwrap_or_else(|| registry::default_name().to_owned());
-    let (store, left_out) = open_member(&config(engine))?;
     Ok(Opened {
-        store,
-        left_out,
         _lock: lock,
+        ..open_member(&config(engine))?
     })
 }
 
@@ -197,11 +233,7 @@ impl Loading {
 
     fn finish(self) -> Result<Opened> {
         self.sink.finish()?;
-        Ok(Opened {
-            store: Store::open(self.backend)?,
-            left_out: 0,
-            _lock: None,
-        })
+        Ok(Opened::whole(Store::open(self.backend)?))
     }
 }
 
