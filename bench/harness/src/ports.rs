@@ -79,6 +79,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn successive_searches_for_free_ports_return_distinct_ports() {
+        let mut ports = [free_ports(3).unwrap(), free_ports(3).unwrap()].concat();
+        ports.sort_unstable();
+        ports.dedup();
+        assert_eq!(ports.len(), 6);
+    }
+
+    #[test]
     fn a_chosen_port_is_taken_although_nothing_listens_there_yet() {
         let port = free_ports(1).unwrap()[0];
         assert!(free_port_in(port..port + 1).is_err());

@@ -356,7 +356,8 @@ fn no_scan_or_count_misses_a_key_that_has_changed_to_lie_beside_its_range() {
 fn no_changed_head_of_a_slot_moves_the_end_of_a_scan() {
     let (disk, store) = build(LENGTHS[0]);
     store.checkpoint().unwrap();
-    let (start, end) = (b"0010".to_vec(), b"0020".to_vec());
+    let start = b"0010";
+    let end = b"0020";
     let bytes = bytes_of(&disk);
     let leaf = offset_of(&disk, &value(15, LENGTHS[0])) / PAGE_BYTES * PAGE_BYTES;
     drop(store);

@@ -217,7 +217,8 @@ fn a_rescue_names_the_lost_keys_and_copies_all_others_with_their_revisions() {
 /// Returns a copy of the files of a `Kv` as a crash leaves them. Each of its keys took one batch. The
 /// last checkpoint has keys 0 to 29, and the log has the others in several segments.
 fn crashed_kv() -> tempfile::TempDir {
-    let (live, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let live = tempfile::tempdir().unwrap();
+    let copy = tempfile::tempdir().unwrap();
     let kv = Kv::open(live.path(), options()).unwrap();
     for number in 0..60 {
         kv.put(key(number), b"value").unwrap();

@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn entries_after_a_gap_never_continue_those_of_another_leader() {
-        let (first, second) = (Some((11, 1)), Some((12, 1)));
+        let first = Some((11, 1));
+        let second = Some((12, 1));
         assert_eq!(terms_after(3, &[first, second, Some((12, 2))]), [1, 2]);
         assert_eq!(terms_after(3, &[first, None, second]), [1, 1]);
         assert_eq!(terms_after(3, &[first, None, Some((13, 1))]), [1]);
