@@ -14,7 +14,7 @@
 //! | the last group starts with intact records, and nothing proves it was durable | `TornGroup` | the same |
 //! | a file for the next segment without header and records | `HalfPreparedSegment` | used as the next segment |
 //! | a group is not intact, and something proves it was durable | `DamagedMiddle` | error; nothing is changed |
-//! | the last segment has records, but no room for its seal record: its file was cut short | `DamagedMiddle` | error; nothing is changed |
+//! | the last segment ends within a group, or has no room for its seal record: its file was cut short | `DamagedMiddle` | error; nothing is changed |
 //! | a segment has no valid header, but others or records follow it; or it does not follow its predecessor | `DamagedHeader` | error; nothing is changed |
 //! | a number is missing, or a sealed segment has no successor | `MissingSegment` | error; nothing is changed |
 //! | a header has another cluster id | `ForeignCluster` | error; nothing is changed |
@@ -416,11 +416,11 @@ impl<'s> LogWalk<'s> {
     }
 }
 
-/// Fails if the intact groups of the last segment leave no room for its seal record. A commit always
-/// leaves that room, so the end of the file is missing, as after an incomplete copy.
+/// Fails if the last segment ends within a group, or leaves no room for its seal record. A commit is
+/// written only where it leaves that room, so the end of the file is missing, as after an incomplete copy.
 fn check_not_cut_short(last: &Segment, walk: &LogWalk<'_>) -> Result<()> {
     let has_room = walk.lsn + disk::BLOCK_BYTES as u64 <= last.limit_lsn();
-    if has_room || walk.last_kind == KIND_SEAL || walk.lsn == last.base_lsn {
+    if walk.last_kind == KIND_SEAL || has_room && walk.end.0 != Flaw::Short {
         return Ok(());
     }
     let message = format!(

@@ -245,9 +245,11 @@ fn corruption_in_the_middle_of_the_log_fails_the_open() {
 }
 
 #[test]
-fn a_last_segment_that_was_cut_short_after_a_group_fails_the_open() {
+fn a_last_segment_that_was_cut_short_fails_the_open() {
     let (clean, at) = five_groups();
-    for length in [at[3], at[3] - 100, at[3] + 100] {
+    let after_groups = [at[0], at[3], at[3] - 100];
+    let within_groups = [100, BLOCK, BLOCK + 100].map(|bytes| [at[0] + bytes, at[3] + bytes]);
+    for length in after_groups.into_iter().chain(within_groups.concat()) {
         let disk = clean.crash_now(1);
         file(&disk, &segment(1)).truncate(length).unwrap();
         let message = refused(&disk, IDENTITY, Case::DamagedMiddle);
