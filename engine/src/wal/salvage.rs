@@ -6,7 +6,7 @@ use super::error::Result;
 use super::record::{self, KIND_SEAL, MAX_KIND};
 use super::scan::{self, ScanWindow};
 use super::segment::{HEADER_BYTES, Segment, SegmentFile, number_of, segment_path};
-use super::types::{FIRST_LSN, Lsn};
+use super::types::{FIRST_LSN, Identity, Lsn};
 use crate::disk::{BLOCK_BYTES, Disk, OpenMode};
 
 /// A record of an intact group.
@@ -20,6 +20,8 @@ pub struct Salvaged<'p> {
     pub payload: &'p [u8],
     /// Whether records may be missing since the previous one, or since the creation of the log.
     pub is_after_gap: bool,
+    /// The owner in the header of the record's segment, unless that header is damaged.
+    pub owner: Option<Identity>,
 }
 
 /// Visits the records of all intact groups in `dir`, in order. Skips damaged groups, damaged headers
@@ -50,7 +52,7 @@ pub fn salvage(disk: &dyn Disk, dir: &Path, visit: &mut dyn FnMut(Salvaged<'_>))
             };
             segment.base_lsn = base_lsn;
         }
-        walk.segment(&segment, visit)?;
+        walk.segment(&segment, header.map(|it| it.identity), visit)?;
     }
     Ok(())
 }
@@ -72,7 +74,12 @@ struct Walk {
 }
 
 impl Walk {
-    fn segment(&mut self, segment: &Segment, visit: &mut dyn FnMut(Salvaged<'_>)) -> Result<()> {
+    fn segment(
+        &mut self,
+        segment: &Segment,
+        owner: Option<Identity>,
+        visit: &mut dyn FnMut(Salvaged<'_>),
+    ) -> Result<()> {
         let mut window = ScanWindow::new(segment);
         let mut lsn = segment.base_lsn;
         while lsn < segment.limit_lsn() {
@@ -88,6 +95,7 @@ impl Walk {
                         kind,
                         payload,
                         is_after_gap: std::mem::take(&mut self.has_gap),
+                        owner,
                     });
                 }
             }

@@ -290,6 +290,11 @@ fn open_store(files: &StoreFiles, marker: &Marker) -> Result<Store, RaftError> {
     Ok(Store::open(files.open_complete(marker.store)?)?)
 }
 
+/// Returns whether `marker` has the founding members, and a store at index `applied` still lacks them.
+fn founds(marker: &Marker, applied: u64) -> bool {
+    applied == 0 && marker.store == FIRST_STORE && marker.index == 1
+}
+
 /// Writes the members of the log's first marker into an empty store.
 fn write_founders(store: &mut Store, marker: &Marker) -> Result<(), RaftError> {
     let mut txn = store.begin(BatchOptions::default())?;
@@ -306,7 +311,7 @@ fn write_founders(store: &mut Store, marker: &Marker) -> Result<(), RaftError> {
 fn fit_to_log(mut store: Store, replayed: &Replayed) -> Result<Store, RaftError> {
     let Replayed { log, marker, .. } = replayed;
     let applied = store.view().applied();
-    if applied.index == 0 && marker.store == FIRST_STORE && marker.index == 1 {
+    if founds(marker, applied.index) {
         write_founders(&mut store, marker)?;
         return Ok(store);
     }

@@ -1,5 +1,6 @@
 //! Opens the files of a stopped member whose log is damaged or lost.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,7 +9,7 @@ use varve_engine::mvcc::Store;
 use varve_engine::wal::{self, Salvaged};
 
 use crate::config::Config;
-use crate::data_dir::store_files::{FIRST_STORE, StoreFiles};
+use crate::data_dir::store_files::StoreFiles;
 use crate::data_dir::{self, log_dir, meta};
 use crate::error::RaftError;
 use crate::log::record::{self, LogRecord};
@@ -24,7 +25,7 @@ pub(crate) struct SalvagedMember {
 }
 
 /// Opens the newest whole store, and reads the intact entries that continue it. Returns `None` if
-/// there is no such store.
+/// there is no such store. Fails if the log belongs to a member that the store does not know.
 pub(crate) fn open(config: &Config) -> Result<Option<SalvagedMember>, RaftError> {
     let files = StoreFiles::of(config);
     // The log's marker may be lost. A store that is still being received does not open.
@@ -37,26 +38,38 @@ pub(crate) fn open(config: &Config) -> Result<Option<SalvagedMember>, RaftError>
         ..Tail::default()
     };
     let mut founding = None;
+    let mut owners = BTreeSet::new();
     let mut visit = |found: Salvaged<'_>| {
+        owners.extend(found.owner.map(|it| it.member_id));
         tail.has_gap |= found.is_after_gap;
         match record::decode(found.lsn, found.kind, Bytes::copy_from_slice(found.payload)) {
             Ok(LogRecord::Entry(entry)) => tail.append(entry),
             Ok(LogRecord::HardState(state)) if !tail.has_gap => tail.committed = state.commit,
-            Ok(LogRecord::Marker(marker))
-                if tail.applied == 0 && marker.store == FIRST_STORE && marker.index == 1 =>
-            {
+            Ok(LogRecord::Marker(marker)) if data_dir::founds(&marker, tail.applied) => {
                 tail.applied = marker.index;
                 founding = Some(marker);
             }
             _ => {}
         };
     };
-    wal::salvage(&*config.disk, &log_dir::wal_dir(config), &mut visit)?;
+    let wal_dir = log_dir::wal_dir(config);
+    wal::salvage(&*config.disk, &wal_dir, &mut visit)?;
     if let Some(marker) = founding {
         data_dir::write_founders(&mut store, &marker)?;
     }
-    let membership = meta::members(&store.view())?;
-    Ok(membership.map(|membership| SalvagedMember {
+    let Some(membership) = meta::members(&store.view())? else {
+        return Ok(None);
+    };
+    let is_known = |id: u64| membership.get(id).is_some() || membership.is_removed(id);
+    if let Some(stranger) = owners.into_iter().find(|id| !is_known(*id)) {
+        return Err(RaftError::LogDir(format!(
+            "{} has the log of member {stranger:x}, which is not in the cluster of {}: use the \
+             --wal-dir of this member, or an empty directory if its log is lost",
+            wal_dir.display(),
+            config.data_dir.display()
+        )));
+    }
+    Ok(Some(SalvagedMember {
         store,
         entries: tail.into_entries(membership.voters().count()),
         membership,

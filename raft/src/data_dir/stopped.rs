@@ -28,8 +28,8 @@ pub(crate) fn open(config: &Config) -> Result<StoppedMember, RaftError> {
     let path = config.data_dir.join(MEMBER_FILE);
     if !disk.exists(&path)? {
         return Err(RaftError::Inconsistent(format!(
-            "{} is no data directory of varve",
-            config.data_dir.display()
+            "{} is missing",
+            path.display()
         )));
     }
     let owner = member_file::read(&**disk, &path)?;

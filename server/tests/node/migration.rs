@@ -121,8 +121,30 @@ async fn the_export_rescues_a_sole_member_up_to_the_first_entry_that_its_log_has
     damage::flip(&segment, offset, 1);
     // A slow machine may have made another checkpoint.
     rescue(20, 30);
+    std::fs::remove_file(cluster.members[0].files().join("member")).unwrap();
+    rescue(20, 30);
     std::fs::remove_dir_all(&log).unwrap();
     rescue(10, 30);
+}
+
+#[tokio::test]
+async fn a_rescue_takes_no_entry_from_the_log_of_another_cluster() {
+    let mut clusters = [(); 2].map(|()| Cluster::start(1, &[]));
+    for cluster in &mut clusters {
+        put(&cluster.client(), "key", "value").await.unwrap();
+        cluster.members[0].signal("TERM");
+    }
+    let [own, other] = clusters.each_ref().map(|it| &it.members[0]);
+    std::fs::remove_file(own.files().join("member")).unwrap();
+    let log = other.files().join("wal");
+    let [from, log] = [&own.data_dir, &log].map(|it| it.to_str().unwrap());
+    let arguments = ["export", "--from", from, "--wal-dir", log, "--to", "x"];
+    let (status, said) = run_to_end(&arguments, clusters[0].path());
+    assert!(
+        status == Some(1) && said.contains("which is not in the cluster"),
+        "{said}"
+    );
+    assert!(!clusters[0].path().join("x").exists());
 }
 
 #[test]

@@ -123,10 +123,12 @@ fn stopped(
     scratch: &Path,
 ) -> Result<Opened> {
     let refused = |why| Err(MigrateError::Refused(format!("{} {why}", path.display())));
-    if Layout::of(path) == Layout::Upgrading {
-        return refused("is half upgraded: start the node once");
-    } else if !member_dir(path).join(MEMBER_FILE).is_file() {
-        return refused("is no data directory of varve");
+    match Layout::of(path) {
+        Layout::Upgrading => return refused("is half upgraded: start the node once"),
+        // Its store can be rescued even if the member file is lost.
+        Layout::Nested => {}
+        _ if member_dir(path).join(MEMBER_FILE).is_file() => {}
+        _ => return refused("is no data directory of varve"),
     }
     let lock_file = member_dir(path).join(LOCK_FILE);
     // A copied data directory may have no lock file.
