@@ -73,6 +73,11 @@ impl Health {
         self.is_store_stuck
     }
 
+    /// Returns whether the store has been stuck for so long that the waiting requests have timed out.
+    pub(super) fn is_store_overdue(&self, raft: &RaftNode) -> bool {
+        self.is_store_stuck && raft.tick - self.store_since >= raft.settings.request_timeout_ticks
+    }
+
     pub(super) fn stalls(&self) -> u64 {
         self.stalls
     }

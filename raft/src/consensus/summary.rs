@@ -55,6 +55,7 @@ impl Replica {
             log_waits_ticks: self.health.log_waited(raft.tick),
             is_disk_stuck: self.health.is_log_stuck(),
             is_store_stuck: self.health.is_store_stuck(),
+            is_store_overdue: self.health.is_store_overdue(raft),
             refuses_requests: self.refusal().is_some(),
             disk_stalls: self.health.stalls(),
         }

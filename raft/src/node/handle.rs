@@ -403,7 +403,8 @@ impl NodeHandle {
         self.shared.refuses_requests()
     }
 
-    /// Returns whether this member's log or store accepts no entries, and it is not the only voter.
+    /// Returns whether this member's log or store accepts no entries. The only voter is stuck only once
+    /// its store has accepted none for the request timeout.
     pub fn is_stuck(&self) -> bool {
         self.shared.is_stuck()
     }

@@ -138,6 +138,7 @@ struct SharedStatus {
     is_corrupt: AtomicBool,
     must_heal: AtomicBool,
     is_store_stuck: AtomicBool,
+    is_store_overdue: AtomicBool,
     refuses_requests: AtomicBool,
     had_outage: AtomicBool,
     is_quorum_down: AtomicBool,
@@ -331,6 +332,7 @@ impl Shared {
         let waited_ms = status.log_waits_ticks.saturating_mul(tick_ms);
         set(&metrics.log_waits_ms, waited_ms);
         self.set_stalls(status, waited_ms);
+        flag(&own.is_store_overdue, status.is_store_overdue);
         // Comes last, so that whoever sees the refusal also sees its reason.
         flag(&own.refuses_requests, status.refuses_requests);
         if observed() != before {
@@ -379,8 +381,9 @@ impl Shared {
     }
 
     pub(crate) fn is_stuck(&self) -> bool {
-        (self.is_disk_stuck() || self.is_store_stuck())
-            && self.membership.load().voters().count() > 1
+        let has_others = || self.membership.load().voters().count() > 1;
+        (self.is_disk_stuck() || self.is_store_stuck()) && has_others()
+            || self.status.is_store_overdue.load(Ordering::Relaxed)
     }
 
     pub(crate) fn leaderless_for(&self) -> Duration {

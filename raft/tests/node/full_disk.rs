@@ -23,6 +23,15 @@ fn small_log(config: &mut Config) {
     config.checkpoint_interval = Duration::from_secs(3600);
 }
 
+/// Keeps the store on the same simulated disk as the log.
+fn store_on_disk(config: &mut Config) {
+    let disk = Arc::clone(&config.disk);
+    config.open_store = Arc::new(move |path: &Path| {
+        let options = btree::Options { map_bytes: 1 << 26 };
+        Ok(Arc::new(Btree::open(&*disk, path, options)?).into())
+    });
+}
+
 fn fill(disk: &SimDisk) {
     fill_beside_segments(disk, SEGMENT_BYTES);
 }
@@ -69,6 +78,28 @@ fn a_member_with_a_full_disk_keeps_accepting_delete_requests() {
     cluster.boot("n0");
     let view = read(&cluster.handle("n0")).unwrap();
     assert_eq!(value(&view, b"kept").unwrap(), b"1");
+}
+
+#[test]
+fn a_sole_member_times_out_a_write_for_which_its_store_finds_no_room() {
+    let cluster = Cluster::start(1, |config| {
+        config.wal_segment_bytes = 8 << 20;
+        store_on_disk(config);
+    });
+    let node = cluster.handle("n0");
+    put_until_done(&node, b"kept", b"1");
+    let disk = &cluster.members["n0"].disk;
+    fill_beside_segments(disk, 8 << 20);
+    disk.set_capacity(Some(disk.used_bytes()));
+    // The value fits into the log, but exceeds the store's reserve and all that the log can lend.
+    let word = |it: u64| it.wrapping_pow(11).to_le_bytes();
+    let value = Vec::from_iter((0..950_000).flat_map(word));
+    let answer = propose(&node, &[command(b"large", &value)]).recv_timeout(TIMEOUT);
+    assert_eq!(answer.unwrap().err(), Some(ApiError::Timeout));
+    assert!(node.is_stuck());
+    disk.set_capacity(None);
+    put_until_done(&node, b"kept", b"2");
+    wait("its recovery", || (!node.is_stuck()).then_some(()));
 }
 
 #[test]
@@ -157,11 +188,7 @@ fn deletions_on_a_full_disk_leave_enough_reserved_space_for_a_compaction() {
         // Retain no log entries: a long log would leave many spare segments, whose space the store
         // could use.
         config.snapshot_catchup_entries = 0;
-        let disk = Arc::clone(&config.disk);
-        config.open_store = Arc::new(move |path: &Path| {
-            let options = btree::Options { map_bytes: 1 << 26 };
-            Ok(Arc::new(Btree::open(&*disk, path, options)?).into())
-        });
+        store_on_disk(config);
     });
     let node = cluster.handle("n0");
     let run = |commands: &[Command<'_>]| {

@@ -51,6 +51,9 @@ async fn a_sole_member_without_its_files_takes_no_write_and_still_gives_a_snapsh
         assert_eq!(get(&cluster.client(), "early").await.unwrap(), "1");
         let file = cluster.path().join("saved");
         let endpoint = member.endpoint();
+        let health = run_varvectl(&["--endpoints", &endpoint, "endpoint", "health"]);
+        assert_eq!(health.2, Some(1), "{health:?}");
+        assert!(health.1.contains("renamed or replaced"), "{health:?}");
         let saved = run_varvectl(&[
             "--endpoints",
             &endpoint,

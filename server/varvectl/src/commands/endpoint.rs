@@ -93,9 +93,9 @@ async fn ask_each<T>(
     (list, failed)
 }
 
-/// Returns the endpoint's problem, or an empty string if it answers a linearizable read and no
-/// alarm is active.
-async fn problem(client: &Client) -> String {
+/// Returns the endpoint's problem, or an empty string if it answers a linearizable read, no
+/// alarm is active, and its status has no error.
+async fn problem(client: &Client, endpoint: &str) -> String {
     let read = match client.get(b"health").await {
         // The user may not read the key, so request a linearizable member list instead. Any user
         // may do that, and it also needs a quorum.
@@ -110,12 +110,15 @@ async fn problem(client: &Client) -> String {
     let Ok(list) = client.alarm_list().await else {
         return "Unable to fetch the alarm list".to_owned();
     };
-    match &list.body.alarms[..] {
-        [] => String::new(),
-        alarms => {
-            let names = alarms.iter().map(|alarm| format!("{} ", alarm.kind.name()));
-            format!("Active Alarm(s): {}", names.collect::<String>())
-        }
+    let alarms = &list.body.alarms;
+    if !alarms.is_empty() {
+        let names = alarms.iter().map(|alarm| format!("{} ", alarm.kind.name()));
+        return format!("Active Alarm(s): {}", names.collect::<String>());
+    }
+    // A member with damaged or vanished files still answers reads.
+    match client.status(endpoint).await {
+        Ok(status) => status.body.errors.join("; "),
+        Err(error) => error.to_string(),
     }
 }
 
@@ -127,7 +130,7 @@ async fn health(endpoints: Vec<String>, config: &ClientConfig) -> Vec<Health> {
         checks.push(tokio::spawn(async move {
             let start = Instant::now();
             let error = match client {
-                Ok(client) => problem(&client).await,
+                Ok(client) => problem(&client, &endpoint).await,
                 Err(error) => error.to_string(),
             };
             Health {
