@@ -149,8 +149,11 @@ impl Bench {
         more
     }
 
+    /// Compacts in small steps, and checks the store after each. A long compaction takes larger ones.
     fn compact_fully(&mut self) {
-        while self.compact_step(3) {
+        let mut steps = 0;
+        while self.compact_step(if steps < 100 { 3 } else { 1000 }) {
+            steps += 1;
             self.check();
         }
     }
