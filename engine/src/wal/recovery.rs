@@ -121,6 +121,10 @@ pub(super) fn recover(
             LOG_UNSEALED_SEARCH_BYTES
         };
         check_headerless(file, walk.lsn, bytes)?;
+        // A segment is sealed only after its successor has got its length.
+        if is_sealed && file.file_bytes < HEADER_BYTES {
+            return Err(cut_short(file, walk.lsn));
+        }
     } else if walk.last_kind == KIND_SEAL {
         return Err(missing(dir, last.number + 1, walk.lsn));
     }
@@ -423,12 +427,15 @@ fn check_not_cut_short(last: &Segment, walk: &LogWalk<'_>) -> Result<()> {
     if walk.last_kind == KIND_SEAL || has_room && walk.end.0 != Flaw::Short {
         return Ok(());
     }
+    Err(cut_short(last, walk.lsn))
+}
+
+fn cut_short(segment: &Segment, end: Lsn) -> WalError {
     let message = format!(
         "the file was cut short after {} bytes, so later records may be missing. Nothing was changed: bring the whole file back, or set the directory aside and restore it from a backup",
-        last.file_bytes
+        segment.file_bytes
     );
-    let lsn = Some(walk.lsn);
-    Err(unrecoverable(Case::DamagedMiddle, &last.path, message, lsn))
+    unrecoverable(Case::DamagedMiddle, &segment.path, message, Some(end))
 }
 
 /// Zeroes the remains of a torn group. Returns how the log ended, and how many bytes were

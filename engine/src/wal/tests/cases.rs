@@ -258,6 +258,19 @@ fn a_last_segment_that_was_cut_short_fails_the_open() {
 }
 
 #[test]
+fn a_segment_that_was_cut_short_within_its_header_does_not_pass_for_the_prepared_one() {
+    for length in [0, 10, BLOCK - 1] {
+        let disk = three_segments();
+        if disk.exists(&segment(4)).unwrap() {
+            disk.remove(&segment(4)).unwrap();
+        }
+        file(&disk, &segment(3)).truncate(length).unwrap();
+        let message = refused(&disk, IDENTITY, Case::DamagedMiddle);
+        assert!(message.contains("was cut short"), "{message}");
+    }
+}
+
+#[test]
 fn a_durability_marker_distinguishes_a_corrupt_last_group_from_a_torn_write() {
     let (disk, at) = five_groups();
     let (mut wal, ..) = open(&disk).unwrap();
