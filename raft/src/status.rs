@@ -78,7 +78,7 @@ pub(crate) struct ReplicaStatus {
     pub(crate) log_waits_ticks: u64,
     pub(crate) is_disk_stuck: bool,
     pub(crate) is_store_stuck: bool,
-    /// Whether the store has applied none of the waiting entries for the request timeout.
+    /// Whether the store has had no space for the next entry for the request timeout.
     pub(crate) is_store_overdue: bool,
     /// Whether this member refuses reads and writes, because it is stalled, isolated or removed.
     pub(crate) refuses_requests: bool,

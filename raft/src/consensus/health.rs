@@ -73,9 +73,9 @@ impl Health {
         self.is_store_stuck
     }
 
-    /// Returns whether the store has been stuck for so long that the waiting requests have timed out.
+    /// Returns whether the store has been full for so long that the waiting requests have timed out.
     pub(super) fn is_store_overdue(&self, raft: &RaftNode) -> bool {
-        self.is_store_stuck && raft.tick - self.store_since >= raft.settings.request_timeout_ticks
+        self.is_store_full && raft.tick - self.store_since >= raft.settings.request_timeout_ticks
     }
 
     pub(super) fn stalls(&self) -> u64 {

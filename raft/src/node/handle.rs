@@ -404,7 +404,7 @@ impl NodeHandle {
     }
 
     /// Returns whether this member's log or store accepts no entries. The only voter is stuck only once
-    /// its store has accepted none for the request timeout.
+    /// its store has been full for the request timeout.
     pub fn is_stuck(&self) -> bool {
         self.shared.is_stuck()
     }
