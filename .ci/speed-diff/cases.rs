@@ -107,7 +107,22 @@ pub(crate) const CASES: &[Case] = &[
     },
 ];
 
+/// The accepted losses against the release in `.ci/baseline`: the load, the figure, and the measured share
+/// that it loses. The changelog names each with its cause. A new baseline empties the list.
+const PRICES_OF_SAFETY: &[(&str, &str, f64)] = &[
+    // An update copies its leaf, which holds the fields of the record.
+    ("random-values", "put, ops/s", 0.2),
+    // No value shares a base with another key, and each read verifies a checksum.
+    ("lists", "list, CPU us/op", 0.35),
+];
+
 impl Case {
+    pub(crate) fn price_of_safety(&self, figure: &str) -> Option<f64> {
+        let mut prices = PRICES_OF_SAFETY.iter();
+        let price = prices.find(|(load, name, _)| (*load, *name) == (self.name, figure));
+        price.map(|(.., share)| *share)
+    }
+
     /// Runs the case once on the programs in the folder `build`. `bench` generates the load for nodes.
     pub(crate) fn measure(&self, bench: &Path, build: &Path) -> Result<Vec<Figure>> {
         match self.load {

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use crate::cases::CASES;
+use crate::verdict::Outcome;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -34,13 +35,12 @@ fn run(arguments: &[String]) -> Result<bool> {
     }
     let is_chosen = |name: &str| chosen.is_empty() || chosen.iter().any(|it| it == name);
     let builds = [old, new].map(Path::new);
-    let mut figures = 0;
-    let mut losses = 0;
+    let mut outcomes = Vec::new();
     println!("| load | figure | old | new | new / old | again | verdict |");
     println!("|---|---|--:|--:|--:|--:|--:|");
     for case in CASES.iter().filter(|case| is_chosen(case.name)) {
         for verdict in verdict::compare(|build| case.measure(Path::new(bench), builds[build]))? {
-            let stops = verdict.stops_release();
+            let outcome = verdict.outcome(case.price_of_safety(&verdict.first.name));
             let first = verdict.first;
             let again = verdict.again.map(|again| format!("{:.2}", again.ratio));
             println!(
@@ -51,13 +51,22 @@ fn run(arguments: &[String]) -> Result<bool> {
                 rounded(first.new),
                 first.ratio,
                 again.as_deref().unwrap_or("-"),
-                if stops { "LOSS" } else { "passed" },
+                match outcome {
+                    Outcome::Passed => "passed",
+                    Outcome::Accepted => "price of safety",
+                    Outcome::Lost => "LOSS",
+                },
             );
-            figures += 1;
-            losses += usize::from(stops);
+            outcomes.push(outcome);
         }
     }
-    println!("\n{figures} figures, {losses} with a repeated loss");
+    let count = |wanted| outcomes.iter().filter(|it| **it == wanted).count();
+    let losses = count(Outcome::Lost);
+    println!(
+        "\n{} figures, {} slower for safety, {losses} with another repeated loss",
+        outcomes.len(),
+        count(Outcome::Accepted)
+    );
     Ok(losses == 0)
 }
 

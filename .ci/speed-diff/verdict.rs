@@ -30,7 +30,27 @@ pub(crate) struct Change {
     pub(crate) new: f64,
     /// The new figure divided by the old one of the same pair.
     pub(crate) ratio: f64,
-    is_loss: bool,
+    better: Better,
+}
+
+impl Change {
+    fn loses_more_than(&self, share: f64) -> bool {
+        SpeedVerdict::of(self.ratio..=self.ratio, self.better, share) == SpeedVerdict::Worse
+    }
+
+    fn is_loss(&self) -> bool {
+        self.loses_more_than(TOLERANCE)
+    }
+}
+
+/// What a figure means for the release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Passed,
+    /// A repeated loss that stays within the figure's accepted price.
+    Accepted,
+    /// A repeated loss that stops the release.
+    Lost,
 }
 
 /// A figure's change in the first series, and in the second one if the first has shown a loss.
@@ -40,19 +60,26 @@ pub(crate) struct Verdict {
 }
 
 impl Verdict {
-    pub(crate) fn stops_release(&self) -> bool {
-        self.again.as_ref().is_some_and(|change| change.is_loss)
+    /// Judges the figure. `price` is the share that it may lose for the sake of safety.
+    pub(crate) fn outcome(&self, price: Option<f64>) -> Outcome {
+        match (self.again.as_ref().filter(|it| it.is_loss()), price) {
+            (None, _) => Outcome::Passed,
+            (Some(loss), Some(price)) if !loss.loses_more_than(price + TOLERANCE) => {
+                Outcome::Accepted
+            }
+            _ => Outcome::Lost,
+        }
     }
 }
 
 /// Compares two builds. `run` measures the old one for 0, and the new one for 1.
 pub(crate) fn compare(mut run: impl FnMut(usize) -> Result<Vec<Figure>>) -> Result<Vec<Verdict>> {
     let first = series(PAIRS[0], &mut run)?;
-    let has_loss = first.iter().any(|change| change.is_loss);
+    let has_loss = first.iter().any(Change::is_loss);
     let again = has_loss.then(|| series(PAIRS[1], &mut run)).transpose()?;
     let mut again = again.into_iter().flatten();
     let verdicts = first.into_iter().map(|first| Verdict {
-        again: again.next().filter(|_| first.is_loss),
+        again: again.next().filter(|_| first.is_loss()),
         first,
     });
     Ok(verdicts.collect())
@@ -68,14 +95,12 @@ fn series(pairs: usize, run: &mut impl FnMut(usize) -> Result<Vec<Figure>>) -> R
     let [old, new] = &runs;
     let change = |(at, figure): (usize, &Figure)| {
         let ratios = std::iter::zip(old, new).map(|(old, new)| new[at].value / old[at].value);
-        let ratio = median(ratios);
-        let verdict = SpeedVerdict::of(ratio..=ratio, figure.better, TOLERANCE);
         Change {
             name: figure.name.clone(),
             old: median(old.iter().map(|run| run[at].value)),
             new: median(new.iter().map(|run| run[at].value)),
-            ratio,
-            is_loss: verdict == SpeedVerdict::Worse,
+            ratio: median(ratios),
+            better: figure.better,
         }
     };
     Ok(old[0].iter().enumerate().map(change).collect())
@@ -103,7 +128,7 @@ mod tests {
                 better,
             }])
         });
-        (verdicts.unwrap()[0].stops_release(), runs)
+        (verdicts.unwrap()[0].outcome(None) == Outcome::Lost, runs)
     }
 
     #[test]
@@ -119,6 +144,26 @@ mod tests {
         ] {
             let found = judge(better, |build, _| [100.0, new][build]);
             assert_eq!(found, expected, "{better:?} {new}");
+        }
+    }
+
+    #[test]
+    fn a_loss_of_over_a_tenth_beyond_its_price_stops_the_release() {
+        for (better, new, expected) in [
+            (Better::Higher, 95.0, Outcome::Passed),
+            (Better::Higher, 71.0, Outcome::Accepted),
+            (Better::Higher, 69.0, Outcome::Lost),
+            (Better::Lower, 129.0, Outcome::Accepted),
+            (Better::Lower, 131.0, Outcome::Lost),
+            (Better::Lower, f64::NAN, Outcome::Lost),
+        ] {
+            let figure = |value| Figure {
+                name: String::new(),
+                value,
+                better,
+            };
+            let verdicts = compare(|build| Ok(vec![figure([100.0, new][build])]));
+            assert_eq!(verdicts.unwrap()[0].outcome(Some(0.2)), expected, "{new}");
         }
     }
 
@@ -153,6 +198,7 @@ mod tests {
             };
             Ok(vec![figure(runs <= 6), figure(runs > 6)])
         });
-        assert!(!verdicts.unwrap().iter().any(Verdict::stops_release));
+        let passes = |verdict: &Verdict| verdict.outcome(None) == Outcome::Passed;
+        assert!(verdicts.unwrap().iter().all(passes));
     }
 }
