@@ -43,7 +43,7 @@ impl Change {
     }
 }
 
-/// What a figure means for the release.
+/// The effect of a figure on the release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Passed,
