@@ -297,8 +297,7 @@ mod tests {
             let bits = value.len() * 8;
             // Checking a real value is slow, so only a sample of its inner bits is flipped.
             let is_tried = |bit: &usize| {
-                let body = 8 * REAL_HEAD_BYTES + 1..bits - 1;
-                sizes.corpus.is_none() || !body.contains(bit) || bit.is_multiple_of(1999)
+                sizes.corpus.is_none() || !(256..bits - 8).contains(bit) || bit.is_multiple_of(199)
             };
             for bit in (0..bits).filter(is_tried) {
                 value[bit / 8] ^= 1 << (bit % 8);
