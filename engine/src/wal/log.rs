@@ -171,7 +171,7 @@ impl Wal {
         let mut segments = found.segments;
         let mut recovered = found.recovered;
         if segments.is_empty() {
-            let mut first = files.prepare(1, 0)?;
+            let mut first = files.prepare(1, 0, false)?;
             first.base_lsn = FIRST_LSN;
             write_header(&first, VERSION, identity, 0)?;
             segments.push(Arc::new(first));
@@ -219,6 +219,7 @@ impl Wal {
             anchors: None,
             active,
         };
+        wal.pool.promised = wal.active.number + u64::from(wal.last_kind == KIND_SEAL);
         wal.pool.prepare_ahead(wal.active.number + 1, wal.end);
         Ok((wal, recovered))
     }
@@ -422,6 +423,8 @@ impl Wal {
         // The next segment must exist before this one is sealed.
         let next = self.pool.take(self.active.number + 1, room);
         let mut segment = next.map_err(no_space)?;
+        // Even a seal whose write fails may reach the disk.
+        self.pool.promised = segment.number;
         if self.last_kind != KIND_SEAL {
             self.append_own(KIND_SEAL)?;
         }

@@ -10,7 +10,8 @@
 //!
 //! # Invariants
 //! 1. Before a segment is sealed, the next one exists durably under its final name, without a
-//!    header. Its content is zeroes or old records.
+//!    header. Its content is zeroes or old records. From then on it is *promised*: it stays even on
+//!    a full disk, because a seal without a successor means that a file was lost.
 //! 2. Segments are created and removed in order, each durably before the next. So a crash
 //!    leaves no gap.
 
@@ -70,13 +71,20 @@ pub(super) struct SegmentFiles {
 }
 
 impl SegmentFiles {
-    /// Prepares log segment `number` with room for at least `bytes`.
-    pub(super) fn prepare(&mut self, number: u64, bytes: u64) -> Result<Segment> {
+    /// Prepares log segment `number` with room for at least `bytes`. If the disk is too full for
+    /// that, removes the file, unless it `is_promised`.
+    pub(super) fn prepare(
+        &mut self,
+        number: u64,
+        bytes: u64,
+        is_promised: bool,
+    ) -> Result<Segment> {
         let _busy = Activity::LogSegment.begin();
         let path = segment_path(&self.dir, number);
         let prepared = self.prepare_at(&path, number, bytes);
         if let Err(WalError::Disk(error)) = &prepared
             && error.is_no_space()
+            && !is_promised
             && let Err(error) = self.disk.remove(&path)
             && !error.is_not_found()
         {
@@ -257,6 +265,7 @@ enum PoolJob {
     Prepare {
         number: u64,
         suitable_bytes: u64,
+        is_promised: bool,
         reply: Sender<Result<Segment>>,
     },
     Dispose(Vec<(u64, PathBuf)>),
@@ -280,6 +289,8 @@ enum NextSegment {
 /// Prepares log segments, either directly or on a background thread.
 pub(super) struct SegmentPool {
     next: NextSegment,
+    /// The number of the newest segment whose predecessor may have a seal on the disk.
+    pub(super) promised: u64,
     /// The position that the log must reach before a failed preallocation of the next segment is retried.
     retry_at: Lsn,
     /// The length of the log in bytes just before it last released segments.
@@ -309,6 +320,7 @@ impl SegmentPool {
         }
         Ok(Self {
             next: NextSegment::None,
+            promised: 0,
             retry_at: 0,
             released_at_bytes: 0,
             stats,
@@ -329,7 +341,7 @@ impl SegmentPool {
         let suitable_bytes = self.suitable_bytes();
         if let Some(files) = &mut self.files {
             files.suitable_bytes = suitable_bytes;
-            let result = files.prepare(number, 0);
+            let result = files.prepare(number, 0, number == self.promised);
             self.arrived(result, end);
         } else if let Some(receiver) = self.ask_thread(number) {
             self.next = NextSegment::Pending(receiver);
@@ -343,6 +355,7 @@ impl SegmentPool {
         let job = PoolJob::Prepare {
             number,
             suitable_bytes: self.suitable_bytes(),
+            is_promised: number == self.promised,
             reply,
         };
         jobs.send(job).ok().map(|()| receiver)
@@ -414,7 +427,7 @@ impl SegmentPool {
         } else {
             // Tries again. This time the caller needs the segment, so an error is returned.
             let result = if let Some(files) = &mut self.files {
-                files.prepare(number, bytes)
+                files.prepare(number, bytes, number == self.promised)
             } else {
                 let receiver = self.ask_thread(number).ok_or(WalError::Closed)?;
                 threads::receive(&receiver).unwrap_or(Err(WalError::Closed))
@@ -531,10 +544,11 @@ fn run(mut files: SegmentFiles, queue: &Receiver<PoolJob>) -> SegmentFiles {
             Ok(PoolJob::Prepare {
                 number,
                 suitable_bytes,
+                is_promised,
                 reply,
             }) => {
                 files.suitable_bytes = suitable_bytes;
-                let prepared = files.prepare(number, 0);
+                let prepared = files.prepare(number, 0, is_promised);
                 demand.segments += i64::from(prepared.is_ok());
                 let _ = reply.send(prepared);
             }

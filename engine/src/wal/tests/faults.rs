@@ -289,6 +289,48 @@ fn a_full_disk_at_any_step_of_preallocating_a_segment_loses_no_record() {
     }
 }
 
+/// The disk is full from the n-th write on, for every n, and stays so through retries and a restart.
+/// Two of these writes are a seal and the header after it.
+#[test]
+fn a_full_disk_never_removes_the_successor_of_a_sealed_segment() {
+    for prepare_in_background in [false, true] {
+        let config = WalConfig {
+            prepare_in_background,
+            ..config()
+        };
+        let open_on = |disk: &SimDisk| {
+            let disk = Arc::new(disk.clone());
+            Wal::open(disk, dir(), config.clone(), IDENTITY, &mut |_, _, _| {})
+        };
+        let fill = |disk: &SimDisk, after, path: &str| {
+            disk.inject(Fault {
+                after,
+                forever: true,
+                path_contains: path.to_owned(),
+                ..fault(FaultOn::Write, libc::ENOSPC)
+            });
+        };
+        for after in 0..12 {
+            let disk = SimDisk::new();
+            let (mut wal, _) = open_on(&disk).unwrap();
+            fill(&disk, after, "");
+            let is_made = |byte: &u8| wal.commit(&mut payload_group(*byte)).is_ok();
+            let made = (0..).take_while(is_made).count();
+            for _ in 0..3 {
+                wal.commit(&mut payload_group(0)).unwrap_err();
+            }
+            drop(wal);
+            disk.clear_faults();
+            fill(&disk, 0, "2.wal");
+            drop(open_on(&disk));
+            disk.clear_faults();
+            let (mut wal, _, records) = open(&disk).unwrap();
+            assert!(records.len() >= made, "after {after} writes");
+            wal.commit(&mut payload_group(0)).unwrap();
+        }
+    }
+}
+
 #[test]
 fn a_failed_segment_preallocation_is_reported_while_the_log_still_accepts_writes() {
     let disk = SimDisk::new();
