@@ -182,7 +182,9 @@ impl ApiServers {
                 && self.start + due <= Instant::now()
             {
                 let mut objects = self.objects[kind as usize].borrow_mut();
-                let slot = objects.choose().ok_or("all objects wait for a write")?;
+                let slot = objects
+                    .choose()
+                    .ok_or("too slow: all objects wait for a write")?;
                 let write = self.write(kind as usize, turn, objects.begin(slot, due));
                 running.push(async move { write.await.map(|()| due) });
                 turn += 1;
@@ -201,7 +203,7 @@ impl ApiServers {
         latencies.inspect(|all| all.borrow_mut().saturating_record(late.as_micros() as u64));
         if late > MAX_CONTROL_PLANE_LAG {
             return Err(format!(
-                "{MAX_CONTROL_PLANE_LAG:?} behind after {} s",
+                "too slow: {MAX_CONTROL_PLANE_LAG:?} behind after {} s",
                 due.as_secs()
             ));
         }
@@ -276,6 +278,7 @@ impl ApiServers {
     /// Compacts as Kubernetes does: up to the revision that was current at the previous compaction.
     async fn compact(&self, interval: Duration) -> LoadResult<!> {
         let mut due = self.start;
+        let mut compacted = 0;
         loop {
             let request = CompactionRequest {
                 revision: self.revision.get(),
@@ -283,8 +286,12 @@ impl ApiServers {
             };
             due += interval;
             sleep_until(due.into()).await;
-            let channel = &self.resources[0][RESOURCES - 1].channel;
-            let _: EmptyResponse = call(channel, COMPACT, &request).await?;
+            // A stalled store has answered no write since then, and would refuse the same revision.
+            if request.revision > compacted {
+                let channel = &self.resources[0][RESOURCES - 1].channel;
+                let _: EmptyResponse = call(channel, COMPACT, &request).await?;
+                compacted = request.revision;
+            }
         }
     }
 
