@@ -112,6 +112,8 @@ pub(crate) const CASES: &[Case] = &[
 const PRICES_OF_SAFETY: &[(&str, &str, f64)] = &[
     // An update copies its leaf, which holds the fields of the record.
     ("random-values", "put, ops/s", 0.2),
+    // The same fields and the checksums make the leaves 2.5 times as large.
+    ("large-store", "put/s", 0.3),
     // No value shares a base with another key, and each read verifies a checksum.
     ("lists", "list, CPU us/op", 0.35),
 ];
