@@ -30,12 +30,14 @@ use crate::tuning::SOAK_TRUE_SLACK;
 use crate::usage::{require, some, within};
 
 /// The command-line flags of each member in a soak test. Its clock runs about 1,000 times too fast, so they
-/// set the longest allowed Raft timeouts and the cheapest password hashing.
-const FLAGS: [&str; 4] = [
+/// set the longest allowed Raft timeouts and the cheapest password hashing. Without a retention, the history would
+/// grow until its room is needed, and hide any other growth of the files.
+const FLAGS: [&str; 5] = [
     "--election-timeout=50000",
     "--heartbeat-interval=10000",
     "--bcrypt-cost=4",
     "--quota-backend-bytes=0",
+    "--auto-compaction-retention=1h",
 ];
 
 /// Arguments of `soak`.
