@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 
 use varve_engine::conformance::Random;
 use varve_engine::db::{Db, DbError, Kv, Loss, WriteBatch};
+use varve_engine::disk::{Disk, OpenMode, SimDisk};
 
-use crate::{options, until};
+use crate::{kv_on, options, until};
 
 const MARKED: [u8; 200] = [b'M'; 200];
 
@@ -217,19 +218,26 @@ fn a_rescue_names_the_lost_keys_and_copies_all_others_with_their_revisions() {
 /// Returns a copy of the files of a `Kv` as a crash leaves them. Each of its keys took one batch. The
 /// last checkpoint has keys 0 to 29, and the log has the others in several segments.
 fn crashed_kv() -> tempfile::TempDir {
-    let live = tempfile::tempdir().unwrap();
-    let copy = tempfile::tempdir().unwrap();
-    let kv = Kv::open(live.path(), options()).unwrap();
+    // A running store renames its segments at any time. Only a simulated disk is copied in one step.
+    let live = SimDisk::new();
+    let kv = kv_on(&live).unwrap();
     for number in 0..60 {
         kv.put(key(number), b"value").unwrap();
         if number == 29 {
             kv.checkpoint().unwrap();
         }
     }
-    fs::write(copy.path().join("tree.btree"), tree(live.path())).unwrap();
+    let crashed = live.crash_now(1);
+    let copy = tempfile::tempdir().unwrap();
     fs::create_dir(copy.path().join("wal")).unwrap();
-    for file in fs::read_dir(live.path().join("wal")).unwrap().flatten() {
-        fs::copy(file.path(), copy.path().join("wal").join(file.file_name())).unwrap();
+    let segments = crashed.list(crate::wal_dir()).unwrap().into_iter();
+    let segments = segments.map(|name| Path::new("wal").join(name));
+    for name in segments.chain(["tree.btree".into()]) {
+        let file = crashed.open(&crate::dir().join(&name), OpenMode::Existing);
+        let file = file.unwrap();
+        let mut bytes = vec![0; file.len().unwrap() as usize];
+        file.read_exact_at(&mut bytes, 0).unwrap();
+        fs::write(copy.path().join(name), bytes).unwrap();
     }
     copy
 }

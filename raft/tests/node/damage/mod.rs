@@ -88,15 +88,22 @@ fn write(store: &Open, model: &mut Model, number: usize, version: usize) -> Resu
     Ok(())
 }
 
+/// Copies a directory. Starts again if a running store renames or removes a file meanwhile, because the copy's log
+/// could have a gap.
 fn copy_of(dir: &Path) -> TempDir {
-    let copy = tempfile::tempdir().unwrap();
-    for file in files(dir) {
-        let target = copy.path().join(file.strip_prefix(dir).unwrap());
-        fs::create_dir_all(target.parent().unwrap()).unwrap();
-        // A running store may remove a spare file meanwhile.
-        drop(fs::copy(file, target));
+    loop {
+        let copy = tempfile::tempdir().unwrap();
+        let before = files(dir);
+        let copied = before.iter().try_for_each(|file| {
+            let target = copy.path().join(file.strip_prefix(dir).unwrap());
+            fs::create_dir_all(target.parent().unwrap())?;
+            fs::copy(file, target).map(drop)
+        });
+        if files(dir) == before {
+            copied.unwrap();
+            return copy;
+        }
     }
-    copy
 }
 
 /// The files of a store, and its content.
