@@ -2,7 +2,7 @@
 //! final.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use super::network::Network;
@@ -58,7 +58,9 @@ async fn an_isolated_member_fails_requests_at_their_timeout_or_at_once_with_the_
     let long = format!(r#"{{"key":"YQ==","value":"{}"}}"#, "A".repeat(100_000));
     let mut held = begin(port, "POST", "/v3/kv/put", &long);
     assert!(is_silent(&mut held));
-    drop(held);
+    // A busy member may take this for a half-close at first, so the test waits until it hangs up.
+    held.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(rest_of(held), "");
     let mut waiting = [
         begin(port, "POST", "/v3/kv/put", r#"{"key":"Yg=="}"#),
         begin(port, "POST", "/v3/kv/range", r#"{"key":"YQ=="}"#),
