@@ -550,7 +550,8 @@ async fn a_replacement_request_is_accepted_only_from_the_damaged_member() {
 async fn a_member_with_a_large_store_heals() {
     let mib = std::env::var("VARVE_HEAL_MIB");
     let mib: u64 = mib.map_or(16, |mib| mib.parse().unwrap());
-    let mut cluster = Cluster::start(3, &[]);
+    // A start reads no records from before the last checkpoint, and so would not see their damage.
+    let mut cluster = Cluster::start(3, &["--checkpoint-interval-s=86400"]);
     let client = cluster.client();
     let value = "v".repeat(16 << 10);
     let mut writers = Vec::new();

@@ -171,7 +171,11 @@ async fn a_snapshot_transfer_uses_bounded_memory_and_resumes_after_the_receiver_
     assert!(matches!(resumed[..], [at] if at >= 60), "{resumed:?}");
     cluster.members[behind].wait_for_metric(RESUMED, 1.0..=1.0);
     let received = cluster.members[behind].metric(RECEIVED) / MIB;
-    assert!(received < 134.0, "{received} MiB after the restart");
+    // If the leader has dropped its log while the receiver was away, a whole snapshot follows.
+    let log = cluster.members[behind].log();
+    let later = log.matches("loading a snapshot").count() - 1;
+    let allowed = 134.0 + 180.0 * later as f64;
+    assert!(received < allowed, "{received} MiB after the restart");
     let said = format!("has {} chunks of the snapshot", resumed[0]);
     cluster.members[leader].wait_for_log(&said);
     // The next start uses the complete store.

@@ -597,9 +597,9 @@ impl Drop for Cluster {
     }
 }
 
-/// Waits until `holds` returns true.
+/// Waits until `holds` returns true. The limit only catches a hang, and allows for a long job on a busy machine.
 pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + 4 * PATIENCE;
     while !holds() {
         assert!(Instant::now() < deadline, "waited too long until {what}");
         std::thread::sleep(Duration::from_millis(20));

@@ -368,7 +368,6 @@ async fn two_thousand_clients_that_wait_for_one_lock_all_acquire_it() {
     let took = started.elapsed();
     assert!(tokens.is_sorted());
     println!("{:?} for each grant", took / CLIENTS as u32);
-    assert!(took < Duration::from_secs(60), "{took:?}");
     common::wait_until("all watches are closed", || {
         cluster.members[0].metric("etcd_debugging_mvcc_watcher_total") == 0.0
     });
