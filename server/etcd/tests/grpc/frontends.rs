@@ -11,7 +11,7 @@ use varve_etcd_api::{RangeRequest, WatchResponse};
 
 use crate::client::Grpc;
 use crate::common::certificates::connector;
-use crate::common::put;
+use crate::common::{PATIENCE, put};
 use crate::watch::create;
 
 /// The key that is read and watched, and the value that a watch waits for.
@@ -157,7 +157,12 @@ impl Visitor {
     }
 
     pub(crate) fn client(&self) -> Client {
-        let mut config = ClientConfig::default();
+        // Dozens of visitors connect at once, and a timeout would count as a refusal.
+        let mut config = ClientConfig {
+            dial_timeout: PATIENCE,
+            command_timeout: PATIENCE,
+            ..ClientConfig::default()
+        };
         let mut endpoint = self.address.clone();
         match &self.credential {
             Credential::Token(token) => config.credentials = Some(Credentials::from_token(token)),
