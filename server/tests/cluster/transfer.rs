@@ -171,7 +171,7 @@ async fn a_snapshot_transfer_uses_bounded_memory_and_resumes_after_the_receiver_
     assert!(matches!(resumed[..], [at] if at >= 60), "{resumed:?}");
     cluster.members[behind].wait_for_metric(RESUMED, 1.0..=1.0);
     let received = cluster.members[behind].metric(RECEIVED) / MIB;
-    // If the leader has dropped its log while the receiver was away, a whole snapshot follows.
+    // On a busy machine, a second whole snapshot can follow the resumed one.
     let log = cluster.members[behind].log();
     let later = log.matches("loading a snapshot").count() - 1;
     let allowed = 134.0 + 180.0 * later as f64;

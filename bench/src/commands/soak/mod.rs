@@ -200,17 +200,13 @@ mod tests {
         run(&args).await.unwrap();
 
         let run = &crate::output::results::read(&path).unwrap()["runs"][0];
-        // The write rate varies with the load of other tests on this machine. So trends in times,
-        // sizes and leases mean nothing in so short a run, and are ignored.
-        let is_of_load = |fault: &str| {
-            [" time", "MiB", "in leases"]
-                .iter()
-                .any(|it| fault.contains(it))
-        };
+        // The write rate varies with the load of other tests on this machine. So trends in times
+        // and sizes mean nothing in so short a run, and are ignored.
+        let is_of_load = |fault: &str| fault.contains(" time") || fault.contains("MiB");
         let mut faults = list(&run["faults"]).iter().filter_map(|it| it.as_str());
         assert!(faults.all(is_of_load), "{run:#}");
         assert!(run["scrubs"].as_u64() >= Some(2), "{run:#}");
-        assert!(run["deltas"].as_u64() > Some(0), "{run:#}");
+        assert!(run["deltas"].as_u64() >= Some(100), "{run:#}");
         assert!(!list(&run["days_to_find"]).is_empty(), "{run:#}");
     }
 }
