@@ -142,6 +142,8 @@ impl Replica {
                 return self.backpressure.push_forwarded(&self.raft, message);
             }
             MessageType::MsgAppend if !self.takes_entries() => return,
+            // raft-rs would reject the append, and the leader would send a second snapshot.
+            MessageType::MsgAppend if self.install.has_unoffered() => return,
             MessageType::MsgAppend | MessageType::MsgHeartbeat => {
                 if !message.entries.is_empty() {
                     self.raft.entries_arrived();

@@ -35,6 +35,11 @@ impl SnapshotInstall {
         self.is_recording
     }
 
+    /// Returns whether a loaded snapshot waits for the end of the turn, or for a known leader.
+    pub(super) fn has_unoffered(&self) -> bool {
+        !self.arrived.is_empty()
+    }
+
     pub(super) fn push(&mut self, loaded: LoadedStore) {
         self.arrived.push(loaded);
     }

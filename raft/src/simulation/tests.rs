@@ -8,6 +8,7 @@ use raft::eraftpb::{Message, MessageType};
 use super::*;
 use crate::consensus::io::TurnInput;
 use crate::snapshot::outgoing::{Offer, Outgoing};
+use crate::status::ReplicaStatus;
 use crate::wire;
 
 const STEPS: u64 = 8_000;
@@ -267,15 +268,14 @@ fn step_until(world: &mut World, holds: impl Fn(&World) -> bool) {
     }
 }
 
-#[test]
-fn only_the_leader_can_start_a_snapshot_transfer_and_the_transfer_completes_after_a_leader_change()
-{
+fn status(world: &World, id: u64) -> ReplicaStatus {
+    world.node(id).unwrap().replica().status()
+}
+
+/// Returns a cluster, its leader, a follower, and a member that lacks entries and gets no messages.
+fn cluster_with_a_member_behind() -> (World, [u64; 3]) {
     let mut world = World::new(1, Profile::Fair, false);
     step_until(&mut world, |world| world.steps == 2000);
-    let status = |world: &World, id| {
-        let node: &node::SimNode = world.hosts[&id].node.as_ref().unwrap();
-        node.replica().status()
-    };
     let leader = world.leader().unwrap();
     let others = world.hosts.keys().copied().filter(|id| *id != leader);
     let others: Vec<u64> = others.collect();
@@ -287,6 +287,13 @@ fn only_the_leader_can_start_a_snapshot_transfer_and_the_transfer_completes_afte
         let applied = [leader, other].map(|id| status(world, id).applied_index);
         applied.iter().min() > Some(&status(world, behind).last_index)
     });
+    (world, [leader, other, behind])
+}
+
+#[test]
+fn only_the_leader_can_start_a_snapshot_transfer_and_the_transfer_completes_after_a_leader_change()
+{
+    let (mut world, [leader, other, behind]) = cluster_with_a_member_behind();
     assert!(offer(&world, other, behind).is_none(), "it does not lead");
     let mut transfer = offer(&world, leader, behind).unwrap();
 
@@ -309,6 +316,61 @@ fn only_the_leader_can_start_a_snapshot_transfer_and_the_transfer_completes_afte
     step_until(&mut world, |world| {
         world.hosts[&behind].node.as_ref().unwrap().installed() == 1
     });
+}
+
+/// The leader would answer a rejection with a second snapshot.
+#[test]
+fn a_member_that_has_loaded_a_snapshot_does_not_reject_the_append_after_it() {
+    for knows_leader in [true, false] {
+        let (mut world, [leader, _, behind]) = cluster_with_a_member_behind();
+        let snapshot = world.node(leader).unwrap().view().applied();
+        let mut transfer = offer(&world, leader, behind).unwrap();
+        if !knows_leader {
+            step_until(&mut world, |world| status(world, behind).leader == 0);
+        }
+        while transfer.advance() {}
+
+        let mut heartbeat = Message {
+            from: leader,
+            to: behind,
+            term: status(&world, leader).term,
+            ..Message::default()
+        };
+        heartbeat.set_msg_type(MessageType::MsgHeartbeat);
+        let mut append = heartbeat.clone();
+        append.set_msg_type(MessageType::MsgAppend);
+        append.index = snapshot.index;
+        append.log_term = snapshot.term;
+        let answers: Vec<_> = answers_to(&mut world, behind, &[append, heartbeat])
+            .iter()
+            .filter(|answer| answer.get_msg_type() == MessageType::MsgAppendResponse)
+            .map(|answer| (answer.index, answer.reject))
+            .collect();
+        assert_eq!(answers, [(snapshot.index, false)], "{knows_leader}");
+    }
+}
+
+/// Gives a member messages in one turn. Returns the Raft messages that it has sent once its log is
+/// synced.
+fn answers_to(world: &mut World, id: u64, messages: &[Message]) -> Vec<Message> {
+    let now = world.now();
+    let node = world.hosts.get_mut(&id).unwrap().node.as_mut().unwrap();
+    for message in messages {
+        let bytes = wire::encode(message);
+        node.handle.peer_messages(message.from, [bytes]);
+    }
+    while node.has_inputs() {
+        assert!(node.turn(&mut world.invariants).is_ok());
+        node.begin_sync(now);
+        node.end_sync(now);
+    }
+    let mut answers = Vec::new();
+    for (_, sent) in node.take_sent() {
+        if let node::Transmission::Messages(sent) = sent {
+            answers.extend(sent.iter().filter_map(|bytes| wire::decode(bytes).ok()));
+        }
+    }
+    answers
 }
 
 #[test]

@@ -130,6 +130,8 @@ fn resumed_at(member: &Member) -> Vec<u64> {
 async fn a_snapshot_transfer_uses_bounded_memory_and_resumes_after_the_receiver_is_killed() {
     let mut flags = FLAGS.to_vec();
     flags.extend(["--snapshot-rate-limit-mib", "40"]);
+    // The winner of an election during the transfer would send a snapshot of its own.
+    flags.push("--election-timeout=3000");
     let cluster = Cluster::start(3, &flags);
     let behind = (cluster.leader().await + 1) % 3;
     let (mut cluster, leader) = one_behind(cluster, behind, 176).await;
@@ -171,11 +173,7 @@ async fn a_snapshot_transfer_uses_bounded_memory_and_resumes_after_the_receiver_
     assert!(matches!(resumed[..], [at] if at >= 60), "{resumed:?}");
     cluster.members[behind].wait_for_metric(RESUMED, 1.0..=1.0);
     let received = cluster.members[behind].metric(RECEIVED) / MIB;
-    // On a busy machine, a second whole snapshot can follow the resumed one.
-    let log = cluster.members[behind].log();
-    let later = log.matches("loading a snapshot").count() - 1;
-    let allowed = 134.0 + 180.0 * later as f64;
-    assert!(received < allowed, "{received} MiB after the restart");
+    assert!(received < 134.0, "{received} MiB after the restart");
     let said = format!("has {} chunks of the snapshot", resumed[0]);
     cluster.members[leader].wait_for_log(&said);
     // The next start uses the complete store.
