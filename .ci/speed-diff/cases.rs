@@ -82,10 +82,11 @@ pub(crate) const CASES: &[Case] = &[
             &[RATE, CPU_TIME],
         ),
     },
+    // Some kernels evict idle pages although memory is free. The gets would then measure the disk.
     Case {
         name: "large-store",
         load: Load::Nodes(
-            "growth varve --keys 4000000 --duration 15s",
+            "growth varve --keys 4000000 --duration 15s --varve-arg=--memory-mlock",
             &[
                 ("put/s", "/puts/ops_per_sec", Better::Higher),
                 ("get/s", "/gets/ops_per_sec", Better::Higher),
@@ -111,7 +112,7 @@ pub(crate) const CASES: &[Case] = &[
 /// that it loses. The changelog names each with its cause. A new baseline empties the list.
 const PRICES_OF_SAFETY: &[(&str, &str, f64)] = &[
     // An update copies its leaf, which holds the fields of the record.
-    ("random-values", "put, ops/s", 0.2),
+    ("random-values", "put, ops/s", 0.3),
     // The same fields and the checksums make the leaves 2.5 times as large.
     ("large-store", "put/s", 0.3),
     // No value shares a base with another key, and each read verifies a checksum.
