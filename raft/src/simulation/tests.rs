@@ -272,6 +272,17 @@ fn status(world: &World, id: u64) -> ReplicaStatus {
     world.node(id).unwrap().replica().status()
 }
 
+fn heartbeat(world: &World, from: u64, to: u64) -> Message {
+    let mut heartbeat = Message {
+        from,
+        to,
+        term: status(world, from).term,
+        ..Message::default()
+    };
+    heartbeat.set_msg_type(MessageType::MsgHeartbeat);
+    heartbeat
+}
+
 /// Returns a cluster, its leader, a follower, and a member that lacks entries and gets no messages.
 fn cluster_with_a_member_behind() -> (World, [u64; 3]) {
     let mut world = World::new(1, Profile::Fair, false);
@@ -303,14 +314,7 @@ fn only_the_leader_can_start_a_snapshot_transfer_and_the_transfer_completes_afte
     });
     // The member that is behind learns who leads, but gets no entries.
     let next = world.leader().unwrap();
-    let mut heartbeat = Message {
-        from: next,
-        to: behind,
-        term: status(&world, next).term,
-        ..Message::default()
-    };
-    heartbeat.set_msg_type(MessageType::MsgHeartbeat);
-    let bytes = wire::encode(&heartbeat);
+    let bytes = wire::encode(&heartbeat(&world, next, behind));
     world.with_node(behind, |node| node.handle.peer_messages(next, [bytes]));
     while transfer.advance() {}
     step_until(&mut world, |world| {
@@ -330,13 +334,7 @@ fn a_member_that_has_loaded_a_snapshot_does_not_reject_the_append_after_it() {
         }
         while transfer.advance() {}
 
-        let mut heartbeat = Message {
-            from: leader,
-            to: behind,
-            term: status(&world, leader).term,
-            ..Message::default()
-        };
-        heartbeat.set_msg_type(MessageType::MsgHeartbeat);
+        let heartbeat = heartbeat(&world, leader, behind);
         let mut append = heartbeat.clone();
         append.set_msg_type(MessageType::MsgAppend);
         append.index = snapshot.index;
@@ -380,7 +378,7 @@ fn the_median_failover_from_an_isolated_leader_is_under_one_and_a_half_election_
         let mut world = World::new(seed, Profile::Fair, false);
         step_until(&mut world, |world| world.steps == 2000);
         let lost = world.leader().unwrap();
-        let last_index = world.node(lost).unwrap().replica().status().last_index;
+        let last_index = status(&world, lost).last_index;
         let others = world.hosts.keys().filter(|id| **id != lost);
         let links = Vec::from_iter(others.flat_map(|id| [(lost, *id), (*id, lost)]));
         world.network.cut(&links);

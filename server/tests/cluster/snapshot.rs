@@ -237,6 +237,7 @@ async fn a_stalled_snapshot_download_is_cancelled_and_stops_pinning_old_pages() 
         put(&client, "k0", &large).await.unwrap();
         most = most.max(member.metric(BEHIND));
     }
+    let filled = Instant::now();
     let before = member.anonymous_bytes();
     loop {
         // The value is small, because cached log entries count towards the measured memory.
@@ -247,8 +248,8 @@ async fn a_stalled_snapshot_download_is_cancelled_and_stops_pinning_old_pages() 
             break;
         }
         assert!(
-            started.elapsed() < Duration::from_secs(90),
-            "it holds on: {behind}"
+            filled.elapsed() < 4 * common::PATIENCE,
+            "the download still holds a state that is {behind} behind"
         );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -104,10 +104,7 @@ async fn free_space_is_returned_automatically_while_reads_continue() {
     while allocated(&path) as f64 > 1.3 * live {
         most = most.max(allocated(&path));
         let now = allocated(&path) / MIB;
-        assert!(
-            started.elapsed() < Duration::from_secs(60),
-            "still {now} MiB"
-        );
+        assert!(started.elapsed() < 4 * common::PATIENCE, "still {now} MiB");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let took = started.elapsed();
