@@ -85,6 +85,7 @@ impl TreePage {
         self.span(start..PAGE_BYTES.min(start + self.suffix_len(index)))
     }
 
+    #[inline(always)]
     pub(crate) fn key_parts(&self, index: usize) -> KeyParts<'_> {
         (self.prefix(), self.suffix(index))
     }
@@ -112,6 +113,7 @@ impl TreePage {
         self.u16_at(self.cell_offset(index)) & CHECKSUM_BIT != 0
     }
 
+    #[inline(always)]
     pub(crate) fn payload_range(&self, index: usize) -> Range<usize> {
         let offset = self.cell_offset(index);
         let length = usize::from(self.u16_at(offset) & LENGTH_BITS);
@@ -208,33 +210,40 @@ impl TreePage {
     }
 
     fn insert_flagged(&mut self, index: usize, suffix: KeyParts<'_>, payload: &[u8], flags: u16) {
+        let at = self.reserve_cell(index, suffix, payload.len(), flags);
+        self.put_bytes(at, suffix.0);
+        self.put_bytes(at + suffix.0.len(), suffix.1);
+        self.put_bytes(at + suffix.0.len() + suffix.1.len(), payload);
+    }
+
+    /// Inserts the slot and the length field of a cell. Returns the offset at which the caller must
+    /// write the suffix and then the payload.
+    #[inline(always)]
+    fn reserve_cell(
+        &mut self,
+        index: usize,
+        suffix: KeyParts<'_>,
+        payload_len: usize,
+        flags: u16,
+    ) -> usize {
         let key_len = suffix.0.len() + suffix.1.len();
         let count = self.count();
         debug_assert!(index <= count, "slot {index} leaves a gap");
         debug_assert!(
-            payload.len() <= usize::from(LENGTH_BITS),
+            payload_len <= usize::from(LENGTH_BITS),
             "the length would set a flag"
         );
         debug_assert!(
-            SLOT_BYTES + 2 + key_len + payload.len() <= self.contiguous_free(),
+            SLOT_BYTES + 2 + key_len + payload_len <= self.contiguous_free(),
             "the cell would overwrite slots"
         );
-        let offset = self.heap() - (2 + key_len + payload.len());
+        let offset = self.heap() - (2 + key_len + payload_len);
         let slot = self.slot_offset(index);
         if index < count {
             self.shift(slot..self.slot_offset(count), slot + SLOT_BYTES);
         }
-        self.set_u16(offset, payload.len() as u16 | flags);
-        let key = offset + 2;
-        self.put_bytes(key, suffix.0);
-        self.put_bytes(key + suffix.0.len(), suffix.1);
-        self.put_bytes(key + key_len, payload);
-        // Reading bytes that were just copied would stall the processor.
-        let head = match suffix {
-            (whole, []) | ([], whole) => head_of(whole),
-            _ => head_of(self.span(key..key + key_len)),
-        };
-        self.put_bytes(slot, &head.to_le_bytes());
+        self.set_u16(offset, payload_len as u16 | flags);
+        self.put_bytes(slot, &head_of_parts(suffix).to_le_bytes());
         self.set_u16(slot + 4, offset as u16);
         self.set_u16(slot + 6, key_len as u16);
         self.set_heap(offset);
@@ -245,6 +254,7 @@ impl TreePage {
         if flags & CHECKSUM_BIT == 0 && self.is_leaf() {
             self.clear_current();
         }
+        offset + 2
     }
 
     /// Removes the cell at `index`. If it is the first child of a branch, the next child
@@ -306,7 +316,12 @@ impl TreePage {
             (&[][..], &suffix[cut - prefix.len()..])
         };
         let flags = from.u16_at(from.cell_offset(index)) & !LENGTH_BITS;
-        self.insert_flagged(self.count(), parts, from.payload(index), flags);
+        let payload = from.payload_range(index);
+        let at = self.reserve_cell(self.count(), parts, payload.len(), flags);
+        self.put_bytes(at, parts.0);
+        // The end of the key and the payload are adjacent, so one copy moves both.
+        let rest = from.span(payload.start - parts.1.len()..payload.end);
+        self.put_bytes(at + parts.0.len(), rest);
     }
 
     /// Appends a new cell, like [`TreePage::append_from`].
@@ -350,6 +365,18 @@ impl TreePage {
     pub(crate) fn used_with_prefix(&self, prefix_len: usize) -> usize {
         let keys = self.count() - self.first_key().min(self.count());
         self.used() + keys * self.prefix_len() - keys * prefix_len + prefix_len - self.prefix_len()
+    }
+}
+
+/// Returns the head of a key suffix that comes in two parts.
+#[inline(always)]
+fn head_of_parts(suffix: KeyParts<'_>) -> u32 {
+    match suffix {
+        (whole, []) | ([], whole) => head_of(whole),
+        (first, second) => {
+            let shift = u8::BITS * first.len() as u32;
+            head_of(first) | head_of(second).unbounded_shr(shift)
+        }
     }
 }
 
